@@ -39,7 +39,24 @@ pub(crate) struct Filling<'t> {
     end: Option<Result<Outcome, Error>>,
 }
 
-fn mutation<'a>(kind: Kind, part: &[Field<'a>]) -> Mutation<'a> {
+/// Splits elements into the parts of one mutation each.
+pub(crate) fn parts<'a, 'f>(
+    target: &Target,
+    mut rest: &'a [Field<'f>],
+) -> impl Iterator<Item = &'a [Field<'f>]> + use<'a, 'f> {
+    let most = PART_BYTES.min(target.value_max / 2);
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fitting = rest.iter().take(PART_ELEMENTS).take_while(|it| {
+            bytes += it.name.len() + it.value.len() + ELEMENT_BYTES;
+            bytes <= most
+        });
+        rest.split_off(..fitting.count().max(1))
+    })
+}
+
+/// The mutation that adds a part.
+pub(crate) fn mutation<'a>(kind: Kind, part: &[Field<'a>]) -> Mutation<'a> {
     let pairs = || part.iter().map(|it| (it.name, it.value)).collect();
     let change = match kind {
         Kind::List => {
@@ -54,7 +71,7 @@ fn mutation<'a>(kind: Kind, part: &[Field<'a>]) -> Mutation<'a> {
 }
 
 /// The length of a collection, from the result of a push or a count.
-fn length_of(result: &MutationResult) -> u64 {
+pub(crate) fn length_of(result: &MutationResult) -> u64 {
     match result {
         MutationResult::Number(length) => length.cast_unsigned(),
         MutationResult::Count(length) => length.unwrap_or_default(),
@@ -97,15 +114,10 @@ impl<'t> Filling<'t> {
     pub(crate) async fn add(&mut self, kind: Kind, mut elements: Vec<Field<'_>>) {
         let now = Wall(0) + self.target.namespace.now();
         elements.retain(|it| it.expires_at.is_none_or(|at| at > now));
-        let (mut rest, most) = (&elements[..], PART_BYTES.min(self.target.value_max / 2));
-        while !rest.is_empty() && self.end.is_none() {
-            let mut bytes = 0;
-            let fitting = rest.iter().take(PART_ELEMENTS).take_while(|it| {
-                bytes += it.name.len() + it.value.len() + ELEMENT_BYTES;
-                bytes <= most
-            });
-            let part;
-            (part, rest) = rest.split_at(fitting.count().max(1));
+        for part in parts(self.target, &elements) {
+            if self.end.is_some() {
+                return;
+            }
             let target = self.target;
             self.end = target.retried(async |is_repeated| self.write(kind, part, is_repeated).await).await.transpose();
         }
@@ -121,15 +133,14 @@ impl<'t> Filling<'t> {
         // A client has replaced the key with another type, so the key must stay.
         let is_replaced = end.as_ref().is_err_and(|error| *error.kind() == ErrorKind::WrongKind);
         let is_incomplete = self.is_ours && !is_replaced && !matches!(end, Ok(Outcome::Copied));
-        let namespace = &self.target.namespace;
         let cleaned = self.target.retried(async |_| {
             if is_incomplete {
-                namespace.delete(&self.key).await?;
+                self.target.delete(&self.key).await?;
             }
-            namespace.delete(incomplete_marker(&self.key)).await
+            self.target.delete(incomplete_marker(&self.key).as_bytes()).await
         });
         let cleaned = cleaned.await;
-        end.and_then(|outcome| cleaned.map(|_| outcome))
+        end.and_then(|outcome| cleaned.map(|()| outcome))
     }
 
     /// One attempt to write a part. Returns the outcome if no further part is needed.
@@ -167,7 +178,7 @@ impl<'t> Filling<'t> {
             self.is_uncertain |= is_repeated;
             length = self.push(&edit, ttl, length, is_repeated).await?;
         } else {
-            target.namespace.edit_new(&self.key, &edit, ttl).await?;
+            target.edit(&self.key, &edit, ttl).await?;
         }
         self.length = length;
         self.all_expire &= part.iter().all(|it| it.expires_at.is_some());
@@ -193,16 +204,17 @@ impl<'t> Filling<'t> {
 
     /// Writes the marker and the first part. Returns `false` if a client has created the key, and it must stay.
     async fn create(&mut self, mut edit: Mutation<'_>, ttl: Option<Duration>) -> Result<bool, Error> {
-        let Target { namespace, keep, .. } = self.target;
-        let marker = namespace.set(incomplete_marker(&self.key), "");
+        let (target @ Target { namespace, keep, .. }, name) = (self.target, incomplete_marker(&self.key));
+        let marker = namespace.set(&name, "");
+        let marker = if let Some(ttl) = ttl { marker.ttl(ttl) } else { marker.no_expiry() };
         self.is_marked = true;
-        if let Some(ttl) = ttl { marker.ttl(ttl) } else { marker.no_expiry() }.await?;
+        target.send(name.as_bytes(), marker, |_| true).await?;
         if self.is_ours || !keep {
-            namespace.delete(&self.key).await?;
+            target.delete(&self.key).await?;
         }
         edit.change = MutationOp::IfVersion { version: None, change: Box::new(edit.change) };
-        let created = namespace.edit_new(&self.key, &edit, ttl).await;
-        let is_taken = matches!(created, Ok((MutationResult::OtherVersion, _)));
+        let created = target.edit(&self.key, &edit, ttl).await;
+        let is_taken = matches!(created, Ok(MutationResult::OtherVersion));
         if is_taken && (self.is_ours || !keep) {
             return Err(Error::new(ErrorKind::Conflict, "another client changed the key at the same time"));
         }
@@ -218,12 +230,12 @@ impl<'t> Filling<'t> {
         expected: u64,
         is_repeated: bool,
     ) -> Result<u64, Error> {
-        let (namespace, mut length) = (&self.target.namespace, self.length);
+        let mut length = self.length;
         if is_repeated {
             length = self.count(Kind::List).await?;
         }
         if length == self.length {
-            length = length_of(&namespace.edit_new(&self.key, edit, ttl).await?.0);
+            length = length_of(&self.target.edit(&self.key, edit, ttl).await?);
         }
         if self.is_uncertain && length != expected {
             let text = "a list has an unexpected length after a retried write";

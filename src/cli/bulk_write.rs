@@ -4,13 +4,15 @@
 //! collection is not rewritten, so a second run does not disturb readers. `bulk_parts` writes collections
 //! that exceed `value_max`.
 
+use crate::own_writes::OwnWrites;
 use meshwork_client::{Entry, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
 use meshwork_core::features::Feature;
 use meshwork_core::id::ActorId;
 use meshwork_core::time::Wall;
 use meshwork_core::value::field_expiry::hides_expiries;
 use meshwork_core::value::mutation::{Base, MutationResult, run};
-use meshwork_core::value::{Field, FieldChange, Hlc, Kind, Mutation, MutationOp, Version};
+use meshwork_core::value::{Field, FieldChange, Hlc, Kind, Mutation, MutationOp, NoOpAnswers, Version};
+use meshwork_core::wire::client::Ttl;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -58,6 +60,8 @@ pub(crate) struct Target {
     /// The memory has stayed full for a key, so later keys do not wait for it.
     is_full: AtomicBool,
     has_unknown_outcome: AtomicBool,
+    /// Only a command that watches for other writers has this.
+    pub(crate) own_writes: Option<OwnWrites>,
 }
 
 /// The encoded size of the collection that `edit` creates.
@@ -89,6 +93,7 @@ impl Target {
             retry_for: Duration::MAX,
             is_full: AtomicBool::new(false),
             has_unknown_outcome: AtomicBool::new(false),
+            own_writes: None,
         }
     }
 
@@ -125,6 +130,58 @@ impl Target {
         }
         let gives_up = number >= FULL_ATTEMPTS;
         !(self.is_full.fetch_or(gives_up, Ordering::Relaxed) || gives_up)
+    }
+
+    /// Sends one write, and counts it among `own_writes`.
+    pub(crate) async fn send<T>(
+        &self,
+        key: &[u8],
+        write: impl IntoFuture<Output = Result<T, Error>>,
+        has_changed: impl FnOnce(&T) -> bool,
+    ) -> Result<T, Error> {
+        let Some(own) = &self.own_writes else { return write.await };
+        own.begin(key)?;
+        let result = write.await;
+        own.end(key, result.as_ref().map_or_else(Error::maybe_applied, has_changed));
+        result
+    }
+
+    /// Whether this command may delete a key that the source lacks.
+    pub(crate) fn may_delete(&self, key: &[u8]) -> bool {
+        self.own_writes.as_ref().is_none_or(|own| own.owns(key))
+    }
+
+    pub(crate) async fn delete(&self, key: &[u8]) -> Result<(), Error> {
+        self.send(key, self.namespace.delete(key), |_| true).await.map(drop)
+    }
+
+    /// Sets or removes the expiry of a key. Returns whether the key exists.
+    pub(crate) async fn touch(&self, key: &[u8], ttl: Option<Duration>) -> Result<bool, Error> {
+        let touch = match ttl {
+            Some(ttl) => self.namespace.touch(key, ttl),
+            None => self.namespace.touch_with_ttl(key, Ttl::Never),
+        };
+        self.send(key, touch, |exists| *exists).await
+    }
+
+    /// Applies all turns of a mutation, and returns the result of the first. A new value expires after `ttl`.
+    pub(crate) async fn edit(
+        &self,
+        key: &[u8],
+        edit: &Mutation<'_>,
+        ttl: Option<Duration>,
+    ) -> Result<MutationResult, Error> {
+        let (result, mut rest) = self.edit_once(key, edit, ttl).await?.split();
+        while let Some(bytes) = rest {
+            let malformed = || Error::new(ErrorKind::Unsupported, "the rest of a long mutation is malformed");
+            rest = self.edit_once(key, &Mutation::decode(&bytes).ok_or_else(malformed)?, ttl).await?.split().1;
+        }
+        Ok(result)
+    }
+
+    async fn edit_once(&self, key: &[u8], edit: &Mutation<'_>, ttl: Option<Duration>) -> Result<MutationResult, Error> {
+        let write = async { self.namespace.edit_new(key, edit, ttl).await.map(|(result, _)| result) };
+        self.send(key, write, |result| !NoOpAnswers::of(edit).contains(result)).await
     }
 
     /// The TTL of a key that is written now; zero if it has expired.
@@ -184,7 +241,7 @@ impl Target {
         if self.keep {
             set = set.if_absent();
         }
-        Ok(if set.await?.applied { Outcome::Copied } else { Outcome::Kept })
+        Ok(if self.send(key, set, |it| it.applied).await?.applied { Outcome::Copied } else { Outcome::Kept })
     }
 
     async fn collection(
@@ -212,13 +269,13 @@ impl Target {
         if self.keep {
             // A client may have created the key since the read, so the owner checks and writes atomically.
             let change = MutationOp::IfVersion { version: None, change: Box::new(edit.change.clone()) };
-            let (answer, _) = self.namespace.edit_new(key, &Mutation { kind: edit.kind, change }, ttl).await?;
+            let answer = self.edit(key, &Mutation { kind: edit.kind, change }, ttl).await?;
             return Ok(if answer == MutationResult::OtherVersion { Outcome::Kept } else { Outcome::Copied });
         }
         // A read does not show the expiries of fields, which may differ.
         match (there.as_ref().filter(|entry| !hides_expiries(&entry.value) && is_same(entry)), ttl) {
             (Some(_), Some(ttl)) => {
-                if !self.namespace.touch(key, ttl).await? {
+                if !self.touch(key, Some(ttl)).await? {
                     // The next attempt writes the key.
                     return Err(Error::new(ErrorKind::Conflict, "the key expired or was deleted during its copy"));
                 }
@@ -226,7 +283,7 @@ impl Target {
             (Some(same), None) if same.expires_at.is_some() => {
                 // Only a write removes an expiry. This write replaces the value atomically, so readers always find it.
                 let set = self.namespace.set(key, &same.value).no_expiry().if_version(same.version);
-                if !set.await?.applied {
+                if !self.send(key, set, |it| it.applied).await?.applied {
                     // The next attempt reads the key again.
                     return Err(Error::new(ErrorKind::Conflict, "another client changed the key at the same time"));
                 }
@@ -236,11 +293,11 @@ impl Target {
                 // An earlier attempt may have written the key although the read misses it. Without the delete, a list
                 // would get its elements twice.
                 if there.is_some() || is_repeated {
-                    self.namespace.delete(key).await?;
+                    self.delete(key).await?;
                 }
                 // The expiry is set in the same write; otherwise an interrupted run could leave a key that never
                 // expires.
-                self.namespace.edit_new(key, edit, ttl).await?;
+                self.edit(key, edit, ttl).await?;
             }
         }
         Ok(Outcome::Copied)

@@ -6,7 +6,7 @@
 //! - `args`: shared flags. `context` and `connect` turn them into a client.
 //! - `output`, `error`, `dry_run`: printing and exit codes. `terminal` escapes user text; `secrets` redacts tokens.
 //! - `log`, `traces`, `signals`, `runtime`: the setup of the process. `version`: the version and the commit.
-//! - `bulk_write`: the writes of `import` and `restore`.
+//! - `bulk_write`: the writes of `import` and `restore`. `own_writes` tells them from those of other clients.
 //! - `local_http`: requests to the node on this machine. `http_response` parses its answers.
 //! - `issuer`: admits joining nodes, and renews certificates. `atomic_file` replaces its files, and that of contexts.
 //!
@@ -31,6 +31,7 @@ mod local_http;
 mod log;
 mod open_files;
 mod output;
+mod own_writes;
 mod runtime;
 mod secrets;
 mod signals;

@@ -88,6 +88,8 @@ pub(crate) enum Command {
     Namespace(namespace::NamespaceCommand),
     /// Copy the keys of a running Redis into a namespace
     Import(import::ImportArgs),
+    /// Copy the keys of a namespace into a running Redis
+    Export(import::export::ExportArgs),
     /// Write all entries of a namespace to a file, without downtime
     Backup(backup::BackupArgs),
     /// Load a backup into the mesh; existing keys are kept by default
@@ -171,6 +173,7 @@ impl Command {
             Self::Watch(args) => block_on(keys::watch::run(args, output)),
             Self::Namespace(command) => block_on(namespace::run(command, output)),
             Self::Import(args) => block_on(import::run(args, output)),
+            Self::Export(args) => block_on(import::export::run(args, output)),
             Self::Backup(args) => block_on(backup::backup(args, output)),
             Self::Restore(args) => block_on(backup::restore(args, output)),
             Self::Status(args) => block_on(status::status(args, output)),

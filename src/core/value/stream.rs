@@ -21,6 +21,7 @@
 
 mod change;
 mod codec;
+mod part;
 mod read_count;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ pub(super) mod window;
 pub(crate) use change::PROCESSES;
 pub use change::{Claim, GroupChange, NewId, StreamChange, Trim, Which};
 pub(super) use codec::ENTRIES_READ;
+pub use part::Part;
 pub use read_count::{Extent, ReadCount};
 
 use super::crdt::{Element, Kind, Reader, Typed, newest_of};

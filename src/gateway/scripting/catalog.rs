@@ -103,7 +103,7 @@ impl Catalog {
     }
 }
 
-fn texts_of(encoded: &Bytes) -> Option<Vec<Bytes>> {
+pub(super) fn texts_of(encoded: &Bytes) -> Option<Vec<Bytes>> {
     let (content, checksum) = encoded.split_at(encoded.len().checked_sub(CHECKSUM_BYTES)?);
     let mut rest = content.strip_prefix(MAGIC).filter(|_| sha1_hex(content).as_bytes() == checksum)?;
     let mut texts = Vec::new();

@@ -3,7 +3,7 @@
 //! A change is a conditional write of that value, so it is atomic, and names stay unique. A gateway uses its copy for
 //! `LEASE` after it began to read it. A change returns that long after its write, so every later call sees it.
 
-use super::catalog::{Catalog, Source};
+use super::catalog::{Catalog, Source, texts_of};
 use super::compiler::Compiler;
 use super::stores::{LIBRARIES_BYTES_MAX, Store};
 use crate::exec::reply_budget::ReplyBudget;
@@ -148,6 +148,18 @@ fn check_size(encoded: &[u8]) -> Result<(), Reply> {
     }
     let most = LIBRARIES_BYTES_MAX >> 20;
     Err(Reply::Error(format!("TOOLARGE all libraries together may have {most} MiB: delete or shorten some")))
+}
+
+/// The code of all libraries of a mesh, for `meshwork export`.
+///
+/// # Errors
+/// The mesh refuses the read, or their value is damaged.
+pub async fn export_libraries(mesh: &Mesh) -> Result<Vec<Bytes>, Error> {
+    let damaged = || Error::new(ErrorKind::Unsupported, "the stored libraries are damaged, or of a newer version");
+    match mesh.namespace(Store::Functions.name()).get_entry(KEY).await {
+        Err(error) if is_missing(&error) => Ok(Vec::new()),
+        read => read?.map_or(Ok(Vec::new()), |entry| texts_of(&entry.value).ok_or_else(damaged)),
+    }
 }
 
 /// Adds libraries to a mesh, all or none, for `meshwork import`. With `keep`, existing libraries stay as they are.

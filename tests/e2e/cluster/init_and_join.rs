@@ -309,11 +309,19 @@ fn a_reload_moves_the_issuer_and_import_names_a_durable_first_database() {
     first.until("check", |said| said.contains("2 members, all alive"));
     first.run("namespace create main --ack log --eviction none").done();
     if let Some(redis) = Redis::start("import into a durable database", first.logs.path(), &[]) {
+        let library = "FUNCTION LOAD `#!lua name=shop\nredis.register_function('one', function() return 1 end)`";
+        let has_functions = crate::support::resp::Client::connect(redis.port).ask(library) == "shop";
         let import = format!("import redis://127.0.0.1:{}", redis.port);
-        first.run(&format!("{import} --follow")).ended(2).says(&["-n main"]);
+        assert!(first.run(&format!("{import} --all-databases -o json")).done().json()["namespace"] == "main");
         first.run(&import).done().says(&["warning", "-n main"]);
         assert!(!first.run(&format!("{import} -n default")).done().err.contains("warning"));
+        assert!(!has_functions || first.run("namespace show redis-functions -o json").done().json()["ack"] == "log");
     }
+    let tokens = fs::read_to_string(second.file("tokens")).unwrap();
+    fs::write(second.file("tokens"), format!("{tokens}\nextra data {}\n", "0".repeat(64))).unwrap();
+    first.until("check", |said| said.contains("differ in the tokens of resp.tokens"));
+    fs::write(second.file("tokens"), format!("# The same tokens.\n{tokens}")).unwrap();
+    first.until("check", |said| said.contains("2 members, all alive"));
 
     lost.kill();
     second.age_certificate(&Authority::load(&first.file("authority")).unwrap());

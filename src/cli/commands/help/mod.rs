@@ -17,7 +17,7 @@ pub(super) const GLOBAL: &str = "Global options";
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Run a mesh", &["dev", "init", "join", "serve", "config"]),
     ("Read and write keys", &["get", "set", "del", "touch", "scan", "watch"]),
-    ("Manage data", &["namespace", "import", "backup", "restore"]),
+    ("Manage data", &["namespace", "import", "export", "backup", "restore"]),
     (
         "Monitor and diagnose",
         &["status", "check", "top", "hot", "slow", "largest", "hints", "explain", "support-bundle", "bench"],

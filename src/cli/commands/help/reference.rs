@@ -29,7 +29,7 @@ const OTHER_VARIABLES: [(&str, &str); 8] = [
     ),
     ("XDG_CONFIG_HOME", "Contexts are stored in `meshwork/contexts.toml` under this directory; default: `~/.config`"),
     ("NO_COLOR", "Turns colours off, unless it is empty"),
-    ("REDISCLI_AUTH", "The password for `import`, if the URL has none"),
+    ("REDISCLI_AUTH", "The password for `import` and `export`, if the URL has none"),
     ("OTEL_EXPORTER_OTLP_ENDPOINT", "The collector to send traces to, in builds with the feature `otlp`"),
     ("OTEL_SDK_DISABLED", "`true` turns traces off"),
     ("OTEL_TRACES_SAMPLER", "`always_on`, `always_off` or `traceidratio`, each also after `parentbased_`"),

@@ -4,6 +4,8 @@
 //! URL, because any part of an invalid one may be a password.
 
 use super::tls::TlsArgs;
+use crate::error::Failure;
+use crate::output::Output;
 use http::Uri;
 use percent_encoding::percent_decode_str;
 use std::{net::Ipv6Addr, path::PathBuf};
@@ -42,6 +44,7 @@ pub(super) struct Address {
     pub(super) tls: TlsArgs,
     pub(super) user: Option<String>,
     pub(super) password: Option<String>,
+    pub(super) sentinel_password: Option<String>,
     pub(super) database: Option<u32>,
     /// The names of the options that have no meaning for an import, such as the size of a pool.
     pub(super) ignored: Vec<String>,
@@ -55,11 +58,11 @@ impl std::str::FromStr for Address {
         let uses_tls = match &*scheme.to_ascii_lowercase() {
             "redis" | "valkey" => false,
             "rediss" | "valkeys" => true,
-            _ => return Err(format!("it names neither a Redis server nor an RDB file: {FORM}")),
+            _ => return Err(format!("it does not begin with redis://; {FORM}")),
         };
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         // The end of such a password would be taken for the host.
-        if login.contains("?password=") || login.contains("&password=") {
+        if ["?password=", "&password=", "sentinel_password="].iter().any(|option| login.contains(option)) {
             return Err("an option contains an @: write it as %40".to_owned());
         }
         let uri: Uri = format!("redis://{rest}").parse().map_err(|error| format!("{error}: {FORM}"))?;
@@ -105,7 +108,32 @@ impl Address {
     /// A server without TLS and without a login.
     pub(super) fn of(endpoint: Endpoint) -> Self {
         let (tls, ignored) = (TlsArgs::default(), Vec::new());
-        Self { endpoint, uses_tls: false, tls, user: None, password: None, database: None, ignored }
+        Self {
+            endpoint,
+            uses_tls: false,
+            tls,
+            user: None,
+            password: None,
+            sentinel_password: None,
+            database: None,
+            ignored,
+        }
+    }
+
+    /// Parses the URL of a command. `has_all`: it copies all databases.
+    pub(super) fn of_url(url: &str, has_all: bool, output: Output) -> Result<Self, Failure> {
+        let mut address: Self = url.parse().map_err(|why| Failure::usage(format!("the URL is invalid: {why}")))?;
+        if address.password.is_none() {
+            address.password = std::env::var("REDISCLI_AUTH").ok().filter(|password| !password.is_empty());
+        }
+        if let Some(database) = address.database.filter(|database| has_all && *database != 0) {
+            let what = format!("the URL names database {database}, but --all-databases copies all");
+            return Err(Failure::usage(what).next("remove one of them"));
+        }
+        if !address.ignored.is_empty() {
+            output.say(format!("ignoring these options of the URL: {}", address.ignored.join(", ")));
+        }
+        Ok(address)
     }
 
     fn set_database(&mut self, text: &str) -> Result<(), String> {
@@ -124,6 +152,7 @@ impl Address {
             "db" | "database" => self.set_database(&value)?,
             "user" | "username" => self.user = Some(value),
             "password" => self.password = Some(value),
+            "sentinel_password" | "sentinelpassword" => self.sentinel_password = Some(value),
             "ssl" | "tls" => self.uses_tls |= is_true,
             "ssl_ca_certs" => self.tls.cacert = Some(value.into()),
             "ssl_certfile" => self.tls.source_cert = Some(value.into()),

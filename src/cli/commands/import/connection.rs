@@ -39,6 +39,8 @@ pub(super) type Replies = ReplyReader<ReadHalf<Box<dyn Stream>>>;
 #[derive(Clone)]
 pub(super) struct Dialer {
     reconnects: bool,
+    /// Whether its connections write, for `export`.
+    writes: bool,
     /// The first `run_id` of each server. Only a dialer that reconnects reads it.
     run_ids: Arc<Mutex<BTreeMap<Endpoint, String>>>,
     tls: Option<Tls>,
@@ -65,6 +67,7 @@ impl Dialer {
         }
         Ok(Self {
             reconnects: false,
+            writes: false,
             run_ids: Arc::default(),
             tls,
             user: address.user.clone(),
@@ -77,6 +80,16 @@ impl Dialer {
     /// Makes connections outlast an outage of up to `--wait`.
     pub(super) fn reconnecting(self) -> Self {
         Self { reconnects: true, ..self }
+    }
+
+    /// Makes errors speak of an export.
+    pub(super) fn writing(self) -> Self {
+        Self { writes: true, ..self }
+    }
+
+    /// The same settings with the login of a Sentinel.
+    pub(super) fn with_password(&self, password: Option<String>) -> Self {
+        Self { user: None, password, ..self.clone() }
     }
 
     /// Connects and logs in.
@@ -123,8 +136,14 @@ impl Dialer {
         })?;
         let (read, requests) = tokio::io::split(stream);
         let (replies, endpoint) = (ReplyReader::new(read), endpoint.clone());
-        let mut connection =
-            Connection { replies, requests: Requests(requests), endpoint, dialer: self.clone(), database: 0 };
+        let mut connection = Connection {
+            replies,
+            requests: Requests(requests),
+            endpoint,
+            dialer: self.clone(),
+            database: 0,
+            spares_idle_times: false,
+        };
         let error = match self.log_in(&mut connection).await {
             Ok(()) => return Ok(connection),
             Err(error) => error,
@@ -197,6 +216,7 @@ pub(super) struct Connection {
     endpoint: Endpoint,
     dialer: Dialer,
     database: u32,
+    spares_idle_times: bool,
 }
 
 impl Connection {
@@ -216,6 +236,7 @@ impl Connection {
             let attempted = async {
                 if broken_since.is_some() {
                     self.try_select().await?;
+                    self.try_no_touch().await?;
                 }
                 attempt(self).await
             };
@@ -255,7 +276,26 @@ impl Connection {
         if let Some(role) = self.query(&["HELLO", "2"]).await?.ok().and_then(|hello| hello.get("role")?.parsed()) {
             return Ok(Some(role));
         }
-        Ok(self.query(&["INFO", "replication"]).await?.ok().and_then(|info| info_field(&info, "role")))
+        self.info("replication", "role").await
+    }
+
+    /// A field of `INFO`, if the server shows it.
+    pub(super) async fn info(&mut self, section: &str, name: &str) -> Result<Option<String>, Failure> {
+        Ok(self.query(&["INFO", section]).await?.ok().and_then(|info| info_field(&info, name)))
+    }
+
+    /// Keeps reads from renewing the idle times of keys. A full source would otherwise evict hot keys with cold ones.
+    pub(super) async fn spare_idle_times(&mut self) -> Result<(), Failure> {
+        self.spares_idle_times = true;
+        self.persist(async |connection| connection.try_no_touch().await).await
+    }
+
+    async fn try_no_touch(&mut self) -> io::Result<()> {
+        if self.spares_idle_times {
+            // Servers before Redis 7.2 refuse this.
+            let _ = self.try_query(&["CLIENT", "NO-TOUCH", "ON"]).await?;
+        }
+        Ok(())
     }
 
     /// Selects the database of a new connection.
@@ -318,6 +358,10 @@ impl Connection {
 
     /// Describes an error of this connection, with advice.
     pub(super) fn failure(&self, error: &io::Error) -> Failure {
+        if self.dialer.writes {
+            return Failure::new(Exit::Failed, format!("writing to Redis at {}: {error}", self.endpoint))
+                .next("check the server and the user's rights, then run the export again with --replace");
+        }
         let next = match Refusal::of(error).map(Refusal::code) {
             Some("BUSY") => "wait for the script to end, or stop it with `SCRIPT KILL`; then run the import again",
             Some("LOADING") => "run the import again when Redis has loaded its data, or raise --wait",

@@ -6,19 +6,21 @@
 use super::capacity::{Demand, stored_bytes};
 use super::digest::Digest;
 use super::ledger::Ledger;
+use super::paged_copy::{self, PagedCopy, last_expiry, size, write_failure};
+use super::pairing::Pairing;
 use super::report::{Keys, Report, printable};
-use super::source::{self, Batch, KeyContent, Source, Type};
+use super::source::{Batch, KeyContent, Source, Type};
 use super::value;
-use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target};
-use crate::connect;
 use crate::error::Failure;
 use crate::output::Output;
+use crate::own_writes::OwnWrites;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
 use meshwork_admin::manage::namespaces;
 use meshwork_client::{Error, ErrorKind, Mesh, NamespaceSettings};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The number of writes in flight.
@@ -29,7 +31,7 @@ const NEEDS_FEATURE: &str =
     "collections above value_max need the feature large-collections (`meshwork upgrade finalize`)";
 
 /// The flags that decide how keys are written.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct WriteMode {
     pub(super) keep: bool,
     pub(super) dry_run: bool,
@@ -37,33 +39,24 @@ pub(super) struct WriteMode {
     pub(super) creates: bool,
     /// Whether keys are copied repeatedly. A key that the source has lost is then deleted, and there is no ledger.
     pub(super) follows: bool,
+    /// Whether keys that the import has not written are deleted too.
+    pub(super) replaces: bool,
 }
+
+/// Offers a key to another writer, with its type if it is a large collection. Returns whether that writer takes it.
+pub(super) type HandOver<'a> = &'a dyn Fn(&Bytes, Option<Type>) -> bool;
 
 /// A namespace that keys are copied into.
 pub(super) struct Destination {
     settings: NamespaceSettings,
     is_new: bool,
     follows: bool,
-    target: Target,
+    target: Arc<Target>,
     ledger: Ledger,
     /// The estimated memory of one copy of the copied keys.
     bytes: u64,
     /// The same for the largest collection that was copied in pages.
     largest: u64,
-}
-
-fn write_failure(error: Error) -> Failure {
-    let next = format!("{}; then run the import again", error.hint());
-    connect::failure(error).next(next)
-}
-
-fn size(parts: &[Bytes]) -> u64 {
-    parts.iter().map(|part| part.len() as u64).sum()
-}
-
-/// The time when the last of these fields expires; `None` if one does not expire.
-fn last_expiry(fields: &[Option<Instant>]) -> Option<Instant> {
-    if fields.contains(&None) { None } else { fields.iter().flatten().max().copied() }
 }
 
 /// Reports those of the kept collections that have elements in the source which the mesh lacks.
@@ -76,10 +69,6 @@ async fn name_left(target: &Target, kept: Vec<(Bytes, Digest)>, report: &mut Rep
         report.left_collections.extend(left.map_err(write_failure)?.map(|key| printable(&key)));
     }
     Ok(())
-}
-
-async fn delete(target: &Target, key: &[u8]) -> Result<(), Error> {
-    target.retried(async |_| target.namespace.delete(key).await).await.map(drop)
 }
 
 /// Writes one key. A value that turns out too long changes `content`.
@@ -98,36 +87,41 @@ async fn write_key(target: &Target, key: &Bytes, content: &mut KeyContent, follo
             KeyContent::Large(_) | KeyContent::Skipped(_) => return Ok(Outcome::Gone),
         }
     };
-    if follows && outcome == Outcome::Gone {
-        delete(target, key).await?;
+    if follows && outcome == Outcome::Gone && target.may_delete(key) {
+        target.retried(async |_| target.delete(key).await).await?;
+        target.own_writes.iter().for_each(|own| own.disown(key));
     }
     Ok(outcome)
 }
 
 impl Destination {
-    pub(super) async fn open(mesh: &Mesh, name: &str, mode: WriteMode, report: &mut Report) -> Result<Self, Failure> {
-        let (settings, is_new) = match namespaces::one(mesh, name).await {
-            Err(meshwork_admin::Error::NotFound { .. }) if mode.creates => {
-                let settings = mesh.fitting(NamespaceSettings::new(name)).await.map_err(connect::failure)?;
-                if !mode.dry_run {
-                    namespaces::create(mesh, &settings).await.map_err(|error| {
-                        let failure = Failure::from(error);
-                        Failure::new(failure.exit, format!("cannot create the namespace {name}: {}", failure.what))
-                            .next(format!("run `meshwork namespace create {name}` as an administrator"))
-                    })?;
-                }
-                report.created.push(name.to_owned());
-                (settings, true)
-            }
-            found => (found?, false),
-        };
+    /// Opens the namespace of a database.
+    pub(super) async fn open(
+        mesh: &Mesh,
+        (pairing, database): (&Pairing, u32),
+        mode: WriteMode,
+        report: &mut Report,
+        output: Output,
+    ) -> Result<Self, Failure> {
+        let (settings, exists) = pairing.settings_of(mesh, database, mode.creates, output).await?;
+        let (name, is_new) = (&settings.name, !exists);
+        if is_new && !mode.dry_run {
+            namespaces::create(mesh, &settings).await.map_err(|error| {
+                let failure = Failure::from(error);
+                Failure::new(failure.exit, format!("cannot create the namespace {name}: {}", failure.what))
+                    .next(format!("run `meshwork namespace create {name}` as an administrator"))
+            })?;
+        }
+        report.created.extend(is_new.then(|| name.clone()));
         // A dry run cannot read from a namespace that it has not created.
         let keep = mode.keep && !(is_new && mode.dry_run);
-        let target = Target::new(mesh, &settings, keep, mode.dry_run).with_features(mesh).await?;
+        let mut target = Target::new(mesh, &settings, keep, mode.dry_run).with_features(mesh).await?;
+        target.own_writes = mode.follows.then(|| OwnWrites::new(mode.replaces));
+        let target = Arc::new(target);
         Ok(Self { settings, is_new, follows: mode.follows, target, ledger: Ledger::new(), bytes: 0, largest: 0 })
     }
 
-    pub(super) fn target(&self) -> &Target {
+    pub(super) fn target(&self) -> &Arc<Target> {
         &self.target
     }
 
@@ -135,13 +129,14 @@ impl Destination {
     pub(super) async fn copy(
         &mut self,
         source: &mut Source,
+        hand_over: HandOver<'_>,
         report: &mut Report,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
         let mut batch = source.next().await?;
         while let Some(read) = batch {
             let keys = read.len() as u64;
-            let (large, next) = tokio::join!(self.write(read, report), source.next());
+            let (large, next) = tokio::join!(self.write(read, hand_over, report), source.next());
             let large = large?;
             batch = next?;
             for (key, kind) in large {
@@ -163,8 +158,14 @@ impl Destination {
     }
 
     /// Writes one batch. Returns the collections that must be copied in pages.
-    pub(super) async fn write(&mut self, batch: Batch, report: &mut Report) -> Result<Vec<(Bytes, Type)>, Failure> {
-        let (target, longest) = (&self.target, self.longest_life());
+    pub(super) async fn write(
+        &mut self,
+        mut batch: Batch,
+        hand_over: HandOver<'_>,
+        report: &mut Report,
+    ) -> Result<Vec<(Bytes, Type)>, Failure> {
+        batch.retain(|(key, content)| matches!(content, KeyContent::Large(_)) || !hand_over(key, None));
+        let (target, longest) = (&*self.target, self.longest_life());
         let follows = self.follows;
         let one = |(key, mut found): (Bytes, KeyContent)| async move {
             write_key(target, &key, &mut found, follows).await.map(|outcome| (key, found, outcome))
@@ -184,6 +185,9 @@ impl Destination {
                         let ends = [expires, last_expiry(&fields_expire), longest];
                         self.ledger.add(&key, ends.into_iter().flatten().min())?;
                     }
+                }
+                KeyContent::Large(kind) if target.takes_large && hand_over(&key, Some(kind)) => {
+                    report.note(kind, 0, Outcome::Copied);
                 }
                 KeyContent::Large(kind) if target.takes_large => large.push((key, kind)),
                 KeyContent::Large(_) => report.skip(NEEDS_FEATURE, &key),
@@ -208,34 +212,9 @@ impl Destination {
         kind: Type,
         report: &mut Report,
     ) -> Result<(), Failure> {
-        let (target, longest) = (&self.target, self.longest_life());
-        let (mut pages, expires) = source.pages(key, kind).await?;
-        let (mut filling, mut skipped) = (Filling::new(target, key, expires), Ok(None));
-        let (mut bytes, mut stored, mut pages_expire) = (0, 0, Vec::new());
-        while !filling.is_over() {
-            match pages.next().await {
-                Ok(Some(KeyContent::Value { parts, fields_expire, .. })) => {
-                    bytes += size(&parts);
-                    stored += kind.large_bytes(&parts) as u64;
-                    pages_expire.extend((!parts.is_empty()).then(|| last_expiry(&fields_expire)));
-                    value::add(target, &mut filling, kind, &parts, &fields_expire).await;
-                }
-                Ok(None) => break,
-                other => {
-                    skipped =
-                        other.map(|page| if let Some(KeyContent::Skipped(why)) = page { Some(why) } else { None });
-                    filling.abandon();
-                }
-            }
-        }
-        let has_vanished = filling.has_vanished();
-        let written = filling.finish().await;
-        let outcome = match (skipped?, written) {
-            (_, Err(error)) if *error.kind() == ErrorKind::TooLarge => Err(source::ELEMENT_TOO_LONG),
-            (_, Err(error)) => return Err(write_failure(error)),
-            (Some(why), Ok(_)) => Err(why),
-            (None, Ok(outcome)) => Ok(outcome),
-        };
+        let (target, longest) = (&*self.target, self.longest_life());
+        let PagedCopy { outcome, has_vanished, bytes, stored, ends } =
+            paged_copy::copy(target, source, key, kind).await?;
         match outcome {
             Err(why) => report.skip(why, key),
             Ok(_) if has_vanished => report.missing.add(key),
@@ -247,13 +226,10 @@ impl Destination {
                 Err(_) => report.left_collections.push(printable(key)),
             }
         }
-        if outcome == Ok(Outcome::Gone) && self.follows {
-            delete(target, key).await.map_err(write_failure)?;
-        }
-        if outcome == Ok(Outcome::Copied) && !self.follows {
+        if outcome == Ok(Outcome::Copied) {
             self.bytes += stored_bytes(key, stored);
             self.largest = self.largest.max(stored);
-            self.ledger.add(key, [expires, last_expiry(&pages_expire), longest].into_iter().flatten().min())?;
+            self.ledger.add(key, [ends, longest].into_iter().flatten().min())?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Decodes the string in which Redis stores a HyperLogLog.
+//! Decodes and encodes the string in which Redis stores a HyperLogLog.
 //!
 //! The mesh uses the same hash and the same registers, so a copy gives the same count and merges with new items.
 //!
@@ -17,6 +17,16 @@ pub(super) fn decode(text: &[u8]) -> Option<Registers> {
         ([b'H', b'Y', b'L', b'L', 1, 0, 0, 0, ..], body) => sparse(body),
         _ => None,
     }
+}
+
+/// The dense string for these ranks. The last bit of its cached count marks that as outdated.
+pub(super) fn encode(ranks: &[u8]) -> Vec<u8> {
+    let mut text = b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80".to_vec();
+    for group in ranks.chunks_exact(4) {
+        let bits = group.iter().rev().fold(0u32, |bits, rank| bits << 6 | u32::from(rank & 63));
+        text.extend(&bits.to_le_bytes()[..3]);
+    }
+    text
 }
 
 fn dense(body: &[u8]) -> Option<Registers> {

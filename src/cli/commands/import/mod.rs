@@ -1,12 +1,12 @@
 //! `meshwork import`: copies the keys of a running Redis or of its files into the mesh, while both serve.
 //!
-//! - `address` parses the URL. `files` examines a path, and `snapshot` loads it into a server.
+//! - `address` parses the URL, and `sentinel` resolves it. `files` examines a path, and `snapshot` loads it.
 //! - `connection`, `tls` and `wire` talk to a server.
-//! - `survey` finds the servers and databases, and `source` reads the keys of one database.
-//! - `destination` copies them into a namespace; `value` and `hyperloglog` convert the values.
+//! - `survey` finds the servers and databases, and `source` reads the keys of one database that pass the `filter`.
+//! - `pairing` chooses their namespace. `destination` and `paged_copy` write them; `value` and `hyperloglog` convert.
 //! - `ledger` checks the copy, `capacity` estimates its memory, and `report` prints the result.
-//! - `verify` compares the `digest` of each key on both sides of a `database`.
-//! - `follow` keeps copying the keys that change.
+//! - `verify` compares the `digest` of each key on both sides of a `database`. `stored` reads the mesh's side.
+//! - `follow` keeps copying the keys that change, and `export` is the way back.
 
 mod address;
 mod capacity;
@@ -14,13 +14,19 @@ mod connection;
 mod database;
 mod destination;
 mod digest;
+pub(super) mod export;
 mod files;
+mod filter;
 mod follow;
 mod hyperloglog;
 mod ledger;
+mod paged_copy;
+mod pairing;
 mod report;
+mod sentinel;
 mod snapshot;
 mod source;
+mod stored;
 mod survey;
 mod tls;
 mod value;
@@ -36,10 +42,11 @@ use address::Address;
 use clap::Args;
 use connection::Dialer;
 use destination::{Destination, WriteMode};
-use meshwork_admin::{manage::namespaces, rpc};
+use filter::KeyFilter;
 use meshwork_client::Mesh;
-use meshwork_core::id::NamespaceId;
+use pairing::{DatabaseMap, Pairing};
 use report::{Copied, Report};
+use sentinel::{Sentinel, SentinelArgs};
 use snapshot::Snapshot;
 use source::Source;
 use std::{
@@ -52,17 +59,16 @@ use tls::TlsArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The server, as redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB, with rediss:// for TLS; or an RDB file, an
-    /// append-only file or its directory. The password can also be in REDISCLI_AUTH
+    /// The server or its Sentinel, as redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB, with rediss:// for TLS; or an
+    /// RDB file, an append-only file or its directory. The password can also be in REDISCLI_AUTH
     // Not an `Address`, because clap would print an invalid one with its password.
     #[arg(value_name = "URL")]
     source: String,
-    /// The namespace to write to [default: default]
+    /// The namespace to write to [default: default; with --follow or --all-databases, that of database 0]
     #[arg(short, long, value_name = "NAME")]
     namespace: Option<String>,
-    /// Copy only keys that match this pattern, such as user:*
-    #[arg(long = "match", value_name = "PATTERN")]
-    pattern: Option<String>,
+    #[command(flatten)]
+    filter: KeyFilter,
     /// Do not overwrite existing keys. The report names each kept collection with missing elements
     #[arg(long)]
     keep: bool,
@@ -73,7 +79,8 @@ pub(crate) struct ImportArgs {
     /// Copy from all primaries of a Redis Cluster
     #[arg(long)]
     cluster: bool,
-    /// Copy database 0 into --namespace, and the others into db1, db2 and so on. Missing namespaces are created
+    /// Copy each database into the namespace that Redis clients find under its number. Missing namespaces are created
+    /// with the settings of database 0
     #[arg(long)]
     all_databases: bool,
     /// Exit with 1 if a key or function was skipped, if --keep left elements of a collection behind, or if a dry run
@@ -87,53 +94,66 @@ pub(crate) struct ImportArgs {
     #[command(flatten)]
     follow: follow::FollowArgs,
     #[command(flatten)]
+    sentinel: SentinelArgs,
+    #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
     client: ChangeArgs,
 }
 
 impl ImportArgs {
-    fn namespace(&self) -> &str {
-        self.namespace.as_deref().unwrap_or("default")
-    }
-
-    /// Connects to the mesh. Without `--namespace`, it checks that Redis clients will find the keys.
-    async fn connect(&self, output: Output) -> Result<Mesh, Failure> {
+    /// Connects to the mesh. Without `--namespace`, it warns if Redis clients will not find `database` by its number.
+    async fn connect(&self, database: u32, output: Output) -> Result<(Mesh, Pairing), Failure> {
         let mesh = connect::connect(&self.client).await?;
-        let id = match self.namespace {
-            None => rpc::status(&mesh).await?.stats.resp_first_database,
-            Some(_) => 0,
-        };
-        if id == 0 {
-            return Ok(mesh);
-        }
-        let all = namespaces::all(&mesh).await?;
-        let name = all.iter().map(|it| it.name.as_str()).find(|name| u64::from(NamespaceId::of(name).0) == id);
-        let hidden = Failure::usage("database 0 of this mesh is not the namespace default, because of resp.databases")
-            .next(format!("give -n {} so that Redis clients find the keys, or -n default", name.unwrap_or("NAME")));
+        let map = DatabaseMap::of(&mesh).await?;
         // A plain import may be part of a script that fills `default` for Rust clients.
-        if self.follow.follow {
-            return Err(hidden);
+        let usual = if self.follow.follow || self.all_databases { map.first() } else { "default" };
+        let namespace = self.namespace.clone().unwrap_or_else(|| usual.to_owned());
+        if let Some(found) = map.get(database).filter(|found| self.namespace.is_none() && *found != namespace) {
+            let what = format!(
+                "the import uses the namespace {namespace}, but by resp.databases Redis clients find database \
+                 {database} in {found}"
+            );
+            let hidden =
+                Failure::usage(what).next(format!("give -n {found} so that they find the keys, or -n {namespace}"));
+            // Only `default` is a target that existing scripts rely on.
+            if self.follow.follow && namespace != "default" {
+                return Err(hidden);
+            }
+            output.say(format!("warning: {hidden}"));
         }
-        output.say(format!("warning: {hidden}"));
-        Ok(mesh)
-    }
-
-    /// The namespace of a database.
-    fn namespace_of(&self, database: u32) -> Result<String, Failure> {
-        if !self.all_databases || database == 0 {
-            return Ok(self.namespace().to_owned());
-        }
-        let name = format!("db{database}");
-        if name == self.namespace() {
-            let what = format!("databases 0 and {database} would both be copied into {name}");
-            return Err(Failure::usage(what).next("give --namespace another name"));
-        }
-        Ok(name)
+        let filter = self.filter.clone();
+        Ok((mesh, Pairing { filter, namespace, has_all: self.all_databases, map }))
     }
 
     fn scope(&self, address: &Address) -> Scope {
         Scope { cluster: self.cluster, database: (!self.all_databases).then_some(address.database.unwrap_or(0)) }
+    }
+}
+
+/// The Redis of a URL.
+struct Server {
+    /// It names the primary, also if the URL names a Sentinel.
+    address: Address,
+    dialer: Dialer,
+    sentinel: Option<Sentinel>,
+}
+
+impl Server {
+    async fn find(
+        mut address: Address,
+        group: &SentinelArgs,
+        tls: &TlsArgs,
+        wait: Duration,
+        output: Output,
+    ) -> Result<Self, Failure> {
+        let dialer = Dialer::new(&address, tls.clone(), wait, output)?;
+        let sentinel = Sentinel::find(&address, &dialer, group).await?;
+        if let Some(Sentinel { group, primary, .. }) = &sentinel {
+            output.say(format!("Sentinel names {primary} as the primary of {group}"));
+            address.endpoint = primary.clone();
+        }
+        Ok(Self { address, dialer, sentinel })
     }
 }
 
@@ -172,56 +192,53 @@ impl Finished {
 }
 
 async fn from_file(args: &ImportArgs, output: Output) -> Result<Finished, Failure> {
-    let mesh = args.connect(output).await?;
+    let (mesh, pairing) = args.connect(0, output).await?;
     let snapshot = Snapshot::load(Path::new(&args.source), output).await?;
-    import(args, &mesh, &Address::of(snapshot.endpoint.clone()), output).await
+    let address = Address::of(snapshot.endpoint.clone());
+    let dialer = Dialer::new(&address, args.tls.clone(), args.wait, output)?;
+    import(args, (&mesh, &pairing), Server { address, dialer, sentinel: None }, output).await
 }
 
 async fn from_url(args: &ImportArgs, output: Output) -> Result<(), Failure> {
-    let address = args.source.parse::<Address>();
-    let mut address = address.map_err(|why| Failure::usage(format!("the URL is invalid: {why}")))?;
-    if address.password.is_none() {
-        address.password = std::env::var("REDISCLI_AUTH").ok().filter(|password| !password.is_empty());
-    }
-    if let Some(database) = address.database.filter(|database| args.all_databases && *database != 0) {
-        let what = format!("the URL names database {database}, but --all-databases copies all");
-        return Err(Failure::usage(what).next("remove one of them"));
-    }
-    if !address.ignored.is_empty() {
-        output.say(format!("ignoring these options of the URL: {}", address.ignored.join(", ")));
-    }
-    let mesh = args.connect(output).await?;
+    let address = Address::of_url(&args.source, args.all_databases, output)?;
+    let (mesh, pairing) = args.connect(address.database.unwrap_or(0), output).await?;
+    let server = Server::find(address, &args.sentinel, &args.tls, args.wait, output).await?;
     if args.follow.follow {
-        return Box::pin(follow::run(args, &mesh, &address, output)).await;
+        return Box::pin(follow::run(args, (&mesh, &pairing), server, output)).await;
     }
-    import(args, &mesh, &address, output).await?.print(args, output)
+    import(args, (&mesh, &pairing), server, output).await?.print(args, output)
 }
 
-async fn import(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Output) -> Result<Finished, Failure> {
+async fn import(
+    args: &ImportArgs,
+    (mesh, pairing): (&Mesh, &Pairing),
+    Server { address, dialer, .. }: Server,
+    output: Output,
+) -> Result<Finished, Failure> {
     let (begun, dry_run) = (Instant::now(), args.client.dry_run);
-    let dialer = Dialer::new(address, args.tls.clone(), args.wait, output)?;
-    let mut survey = Survey::of(&dialer, &address.endpoint, args.scope(address)).await?;
+    let mut survey = Survey::of(&dialer, &address.endpoint, args.scope(&address)).await?;
+    survey.left.patterns.clone_from(&args.filter.skipped);
     survey.left.later_writes = files::is_path(&args.source) && files::is_base(Path::new(&args.source));
     if args.verify {
-        return verify::run(args, mesh, &dialer, survey, output).await.map(Finished::Verified);
+        return verify::run(pairing, mesh, &dialer, survey, output).await.map(Finished::Verified);
     }
-    let mut report = Report { namespace: args.namespace().to_owned(), dry_run, ..Report::default() };
+    let mut report = Report { namespace: pairing.namespace.clone(), dry_run, ..Report::default() };
 
     // All namespaces are opened first, so that a missing one stops the import before it writes a key.
     let mut destinations = BTreeMap::new();
     for database in survey.databases.iter().map(|(_, database)| *database).collect::<BTreeSet<_>>() {
         let creates = args.all_databases && database != 0;
-        let name = args.namespace_of(database)?;
-        let mode = WriteMode { keep: args.keep, dry_run, creates, follows: false };
-        destinations.insert(database, Destination::open(mesh, &name, mode, &mut report).await?);
+        let mode = WriteMode { keep: args.keep, dry_run, creates, ..WriteMode::default() };
+        destinations.insert(database, Destination::open(mesh, (pairing, database), mode, &mut report, output).await?);
+        survey.left.unselectable.extend(pairing.check_selectable(database).is_err().then_some(database));
     }
     for (server, database) in &survey.databases {
         let destination = destinations.get_mut(database).expect("each database has a namespace");
         let connection = survey.connect(&dialer, server).await?;
-        let mut source = Source::open(connection, *database, args.pattern.clone(), destination.target()).await?;
+        let mut source = Source::open(connection, *database, pairing.filter.clone(), destination.target()).await?;
         let (before, namespace) = (report.copied, destination.target().namespace.name().to_owned());
         let bar = output.progress_of_keys(source.count().await?);
-        destination.copy(&mut source, &mut report, &bar).await?;
+        destination.copy(&mut source, &|_, _| false, &mut report, &bar).await?;
         bar.finish_and_clear();
         let (server, database, copied) = (server.to_string(), *database, report.copied - before);
         report.sources.push(Copied { server, database, namespace, copied });

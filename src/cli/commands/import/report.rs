@@ -36,10 +36,6 @@ impl Keys {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.keys == 0
-    }
-
     pub(super) fn examples(&self) -> String {
         format!("{}{}", self.named.join(", "), if self.keys > self.named.len() as u64 { ", …" } else { "" })
     }
@@ -192,6 +188,14 @@ pub(super) fn left(left: &Left) -> Vec<String> {
     if !left.databases.is_empty() {
         let sizes = left.databases.iter().map(|(database, keys)| format!("{keys} keys in database {database}"));
         lines.push(format!("{}: add --all-databases to copy them", sizes.collect::<Vec<_>>().join(", ")));
+    }
+    for database in &left.unselectable {
+        lines.push(format!(
+            "database {database} is in db{database}, which Redis clients cannot select: add it to resp.databases"
+        ));
+    }
+    if !left.patterns.is_empty() {
+        lines.push(format!("any keys that match {}, because of --skip", left.patterns.join(" or ")));
     }
     if left.later_writes {
         lines.push("the writes after the last rewrite of this AOF: import its whole appendonlydir to copy them".into());

@@ -29,7 +29,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ROUTINE: [&str; 7] =
     ["WARNING", "is starting", " version=", "Configuration loaded", "Server initialized", "***", "Reading the conf"];
 /// Words of an error that a newer server would not have.
-const TOO_OLD: [&str; 5] = ["format version", "Wrong signature", "Unknown RDB", "Unknown command", "appenddirname"];
+const TOO_OLD: [&str; 6] =
+    ["format version", "Wrong signature", "Unknown RDB", "Unknown command", "appenddirname", FAILED_COMMAND];
+/// Words of the line about a command of an AOF that has failed. The server skips that command, and starts.
+const FAILED_COMMAND: &str = "AOF-loading-client";
+/// Words of the line about data of a module that the server lacks.
+const MODULE_DATA: &str = "module data";
 
 /// A running server with the keys of a file.
 pub(super) struct Snapshot {
@@ -83,13 +88,19 @@ impl Snapshot {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        let log = String::from_utf8_lossy(&std::fs::read(&log)?).into_owned();
+        if log.contains(FAILED_COMMAND) {
+            return Err(io::Error::other(first_error(&log).unwrap_or_default().to_owned()));
+        }
         Ok(Self { endpoint, _server: server, _directory: directory })
     }
 }
 
 /// The first sentence of the first error in a server's log. Later ones advise on files that the user does not have.
 fn first_error(log: &str) -> Option<&str> {
-    let line = log.lines().find(|line| !line.is_empty() && !ROUTINE.iter().any(|words| line.contains(words)))?;
+    let known = log.lines().find(|line| line.contains(FAILED_COMMAND) || line.contains(MODULE_DATA));
+    let is_error = |line: &&str| !line.is_empty() && !ROUTINE.iter().any(|words| line.contains(words));
+    let line = known.or_else(|| log.lines().find(is_error))?;
     let message = line.split_once(" # ").map_or(line, |(_, message)| message);
     [". ", ": make a backup"].iter().fold(message, |text, end| text.split(end).next().unwrap_or(text)).into()
 }
@@ -101,6 +112,9 @@ fn advice(reasons: &[String]) -> &'static str {
         None => {
             "install a redis-server or valkey-server that is as new as the one that wrote the file; or load the file \
              into a server elsewhere, and import its URL"
+        }
+        Some(reason) if reason.contains(MODULE_DATA) => {
+            "the file has data of a module: load it into a server with that module, and import its URL"
         }
         Some(reason) if reason.contains("No such file") && reason.contains("cannot copy") => {
             "import a whole copy of the `appendonlydir`, made while Redis does not rewrite it"

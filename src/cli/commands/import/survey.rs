@@ -34,6 +34,10 @@ pub(super) struct Left {
     pub(super) later_writes: bool,
     /// The server's ACL refused `FUNCTION LIST`, so it may have libraries.
     pub(super) unlisted_functions: bool,
+    /// The patterns of `--skip`.
+    pub(super) patterns: Vec<String>,
+    /// The databases that were copied, and that no Redis client can select.
+    pub(super) unselectable: BTreeSet<u32>,
 }
 
 /// A range of slots in `CLUSTER SLOTS`.
@@ -100,6 +104,7 @@ impl Survey {
     /// Connects to one of the servers, in order to read keys.
     pub(super) async fn connect(&self, dialer: &Dialer, server: &Endpoint) -> Result<Connection, Failure> {
         let mut connection = dialer.connect(server).await?;
+        connection.spare_idle_times().await?;
         if self.is_cluster {
             // A replica serves its keys only after this command. If it refuses, the keys are reported as moved.
             let _ = connection.query(&["READONLY"]).await?;

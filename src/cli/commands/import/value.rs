@@ -1,7 +1,6 @@
 //! Converts a Redis value to a value of the mesh, and writes it.
 
 use super::{hyperloglog, source::Type};
-use crate::bulk_parts::Filling;
 use crate::bulk_write::{Outcome, Target, Value};
 use bytes::Bytes;
 use meshwork_client::{Entry, Error};
@@ -53,18 +52,14 @@ pub(super) async fn write(
     target.write(key, &Value::Collection { edit, is_same: &is_same }, expires).await
 }
 
-/// Writes one page of a large collection. `parts` and `fields_expire` are as in `write`.
-pub(super) async fn add(
+/// Joins the result of `elements` with the expiries of fields, which are as in `write`.
+pub(super) fn fields<'a>(
     target: &Target,
-    filling: &mut Filling<'_>,
-    kind: Type,
-    parts: &[Bytes],
+    elements: &'a [(&[u8], Bytes)],
     fields_expire: &[Option<Instant>],
-) {
-    let (kind, elements) = elements(kind, parts);
+) -> Vec<Field<'a>> {
     let expiries = fields_expire.iter().map(|at| at.map(|at| target.wall(at))).chain(std::iter::repeat(None));
-    let fields = elements.iter().zip(expiries).map(|((name, value), expires_at)| Field { name, value, expires_at });
-    filling.add(kind, fields.collect()).await;
+    elements.iter().zip(expiries).map(|((name, value), expires_at)| Field { name, value, expires_at }).collect()
 }
 
 /// The names and values of a collection, as the mesh stores them.

@@ -1,9 +1,11 @@
-//! `import --verify`: compares the source with the mesh in both directions, and writes nothing.
+//! `--verify`: compares a Redis with the mesh in both directions, and writes nothing.
 
-use super::ImportArgs;
 use super::connection::Dialer;
-use super::database::{self, Database};
+use super::database::{self, Database, MeshKeys};
+use super::destination::{Destination, WriteMode};
 use super::digest::Digest;
+use super::filter::KeyFilter;
+use super::pairing::Pairing;
 use super::report::{self, Report, printable};
 use super::source::{Batch, KeyContent};
 use super::survey::{Left, Survey};
@@ -46,6 +48,9 @@ pub(super) struct Verified {
     #[serde(flatten)]
     comparison: Comparison,
     left: Left,
+    /// Whether the mesh is the source.
+    #[serde(skip)]
+    is_export: bool,
 }
 
 /// The keys of a batch that differ. Large collections are left to the caller.
@@ -66,10 +71,12 @@ async fn differences(target: &Target, batch: &Batch) -> Result<Vec<(Bytes, &'sta
 }
 
 impl Comparison {
-    /// Compares one database. `differs` gets each key that differs, with the index of its server.
+    /// Compares the keys of one database that pass `filter`; with `None` only its streams. `differs` gets each key that
+    /// differs, with the index of its server.
     pub(super) async fn add(
         &mut self,
         database: &mut Database,
+        filter: Option<&KeyFilter>,
         bar: &ProgressBar,
         differs: impl Fn(usize, Bytes),
     ) -> Result<(), Failure> {
@@ -85,7 +92,11 @@ impl Comparison {
             }
         };
         for (server, source) in database.sources.iter_mut().enumerate() {
-            source.rewind();
+            if filter.is_some() {
+                source.rewind()
+            } else {
+                source.restrict_to_streams()
+            }
             while let Some(batch) = source.next().await? {
                 let mut found = differences(target, &batch).await?;
                 for (key, content) in &batch {
@@ -100,18 +111,19 @@ impl Comparison {
                 bar.inc(batch.len() as u64);
             }
         }
-        let extra = async |database: &mut Database, keys: Vec<Bytes>| {
-            for (server, source) in database.sources.iter_mut().enumerate() {
-                note(server, differences(database.destination.target(), &source.absent(keys.clone()).await?).await?);
-            }
+        let (Some(filter), mut scan) = (filter, MeshKeys::new(target)) else { return Ok(()) };
+        while let Some(mut keys) = scan.next(target, filter).await? {
             bar.inc(keys.len() as u64);
-            Ok(())
-        };
-        database.scan_mesh(extra).await
+            keys.retain(|key| target.may_delete(key));
+            for (server, source) in database.sources.iter_mut().enumerate() {
+                note(server, differences(target, &source.absent(keys.clone()).await?).await?);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn rows(&self) -> Vec<(&'static str, String)> {
-        let counts = format!("{} keys of the source with all of the mesh; {} differ", self.compared, self.different);
+        let counts = format!("{} keys of Redis with the mesh; {} differ", self.compared, self.different);
         let mut rows = vec![("compared", counts)];
         rows.extend(
             self.differences.iter().map(|it| ("differs", format!("{} in {}: {}", it.key, it.namespace, it.why))),
@@ -132,33 +144,54 @@ impl Comparison {
     }
 }
 
-/// `meshwork import --verify`.
+/// `--verify` of `import` and `export`.
 pub(super) async fn run(
-    args: &ImportArgs,
+    pairing: &Pairing,
     mesh: &Mesh,
     dialer: &Dialer,
     survey: Survey,
     output: Output,
 ) -> Result<Verified, Failure> {
     let (mut comparison, bar) = (Comparison::default(), output.progress_of_keys(None));
-    for number in database::numbers(args, mesh, &survey).await? {
-        let mut database = Database::open(args, mesh, dialer, &survey, number, &mut Report::default()).await?;
-        comparison.add(&mut database, &bar, |_, _| {}).await?;
+    for number in database::numbers(pairing, mesh, &survey).await? {
+        let (mode, report) = (WriteMode::default(), &mut Report::default());
+        let destination = Destination::open(mesh, (pairing, number), mode, report, output).await?;
+        let mut database = Database::open(destination, (dialer, &survey), number, &pairing.filter).await?;
+        comparison.add(&mut database, Some(&pairing.filter), &bar, |_, _| {}).await?;
     }
     bar.finish_and_clear();
     if survey.has_resharded(dialer).await? {
         return Err(Failure::new(Exit::Failed, "the comparison is incomplete, because slots of the cluster moved")
             .next("finish the resharding (`redis-cli --cluster check`), then verify again"));
     }
-    Ok(Verified { comparison, left: survey.left })
+    Ok(Verified { comparison, left: survey.left, is_export: false })
 }
 
 impl Verified {
+    /// The result for an export, which judges Redis by the mesh.
+    pub(super) fn reversed(mut self) -> Self {
+        for difference in &mut self.comparison.differences {
+            difference.why = match difference.why {
+                "missing" => "only in Redis",
+                "extra" => "missing in Redis",
+                other => other,
+            };
+        }
+        Self { comparison: self.comparison, left: Left::default(), is_export: true }
+    }
+
     /// Prints the result, and fails if a key differs.
     pub(super) fn print(&self, output: Output) -> Result<(), Failure> {
         let mut rows = self.comparison.rows();
         rows.extend(report::left(&self.left).into_iter().map(|text| ("left", text)));
         output.data(self, |_| output::pairs(&rows))?;
-        self.comparison.verdict()
+        self.comparison.verdict().map_err(|failure| match self.is_export {
+            true => Failure::new(
+                Exit::Failed,
+                format!("{} keys differ between the mesh and Redis", self.comparison.different),
+            )
+            .next("stop all writers, and export again into an empty Redis"),
+            false => failure,
+        })
     }
 }

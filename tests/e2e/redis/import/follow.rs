@@ -38,7 +38,7 @@ const LOAD: &[&str] = &[
     "EXEC",
 ];
 
-fn source(mesh: &Mesh, settings: &[&str]) -> Option<(Redis, Client)> {
+pub(super) fn source(mesh: &Mesh, settings: &[&str]) -> Option<(Redis, Client)> {
     let server = Redis::start("import", mesh.home(), &[&["--repl-diskless-sync-delay", "0"], settings].concat())?;
     let mut redis = Client::connect(server.port);
     run(&mut redis, &["XGROUP CREATE stream g 0 MKSTREAM", "SET old 1"]);
@@ -54,19 +54,22 @@ fn step(redis: &mut Client) {
     redis.ask(&fill("HEXPIRE hash 1000 FIELDS 1 f%"));
 }
 
-struct Import(Process);
+pub(super) struct Import(Process);
 
 impl Import {
-    fn start(mesh: &Mesh, server: &Redis, flags: &[&str]) -> Self {
-        let command =
-            mesh.command(&mesh.seeds(), &mesh.admin, &[&["import", &url(server), "--follow"], flags].concat());
+    pub(super) fn start(mesh: &Mesh, server: &Redis, flags: &[&str]) -> Self {
+        Self::of_url(mesh, &url(server), flags)
+    }
+
+    pub(super) fn of_url(mesh: &Mesh, url: &str, flags: &[&str]) -> Self {
+        let command = mesh.command(&mesh.seeds(), &mesh.admin, &[&["import", url, "--follow"], flags].concat());
         let log = mesh.home().join("import.log");
         std::fs::write(&log, "").unwrap();
         Self(Process::start("import", command, log))
     }
 
     /// Repeats `work` until the import has said `words`.
-    fn until(&mut self, words: &str, mut work: impl FnMut()) {
+    pub(super) fn until(&mut self, words: &str, mut work: impl FnMut()) {
         wait_until(words, || {
             work();
             let (ended, has_said) = (self.0.ended(), self.0.said().contains(words));
@@ -75,12 +78,12 @@ impl Import {
         });
     }
 
-    fn ends(mut self, code: i32, words: &str) {
+    pub(super) fn ends(mut self, code: i32, words: &str) {
         assert_eq!(self.0.wait(LIMIT).code(), Some(code));
         self.until(words, || {});
     }
 
-    fn switch(self, code: i32, words: &str) {
+    pub(super) fn switch(self, code: i32, words: &str) {
         self.0.signal(libc::SIGINT);
         self.ends(code, words);
     }
@@ -167,6 +170,68 @@ fn the_switch_fails_if_keys_change_without_notifications() {
     import.until("To switch", || {});
     run(&mut redis, &["INCR old"]);
     import.switch(1, "add EA");
+}
+
+#[test]
+fn notifications_that_are_turned_off_fail_the_switch() {
+    let mesh = one_node();
+    let settings = ["--rename-command", "PSYNC", "", "--notify-keyspace-events", "EA"];
+    let Some((server, mut redis)) = source(&mesh, &settings) else { return };
+    let mut import = Import::start(&mesh, &server, &[]);
+    import.until("To switch", || {});
+    run(&mut redis, &["CONFIG SET notify-keyspace-events Ex", "INCR old"]);
+    import.switch(1, "notify-keyspace-events is");
+}
+
+#[test]
+fn writes_to_the_mesh_are_repaired_and_keys_of_other_clients_stay() {
+    let mesh = one_node();
+    let Some((server, mut redis)) = source(&mesh, &[]) else { return };
+    run(&mut redis, &["MSET a 1 b 2 theirs 3", "RPUSH list x"]);
+    let (mut import, mut ours) = (Import::start(&mesh, &server, &[]), Client::connect(resp::port(&mesh.nodes[0])));
+    import.until("To switch", || {});
+    mesh.admin(&["namespace", "flush", "default"]).done();
+    ours.ask_until("MGET a b old theirs", "[1 2 1 3]");
+    run(&mut redis, &["DEL theirs"]);
+    ours.ask_until("EXISTS theirs", ":0");
+    run(&mut ours, &["SET theirs kept", "DEL a", "SET b other", "RPUSH list y"]);
+    // This copies all keys again.
+    run(&mut redis, &["SWAPDB 1 2"]);
+    import.switch(0, "other clients wrote to");
+    assert_eq!(ours.try_pipeline(&["MGET a b theirs", "LRANGE list 0 -1"]).unwrap(), ["[1 2 kept]", "[x]"]);
+
+    mesh.admin(&["namespace", "flush", "default"]).done();
+    let mut import = Import::start(&mesh, &server, &[]);
+    import.until("To switch", || {});
+    run(&mut ours, &["SET both theirs"]);
+    import.until("another client writes", || {});
+    run(&mut redis, &["SET both source"]);
+    import.ends(2, "another client has created the key both");
+    assert_eq!(ours.ask("GET both"), "theirs");
+}
+
+#[test]
+fn databases_go_where_clients_select_them_with_the_settings_of_the_first() {
+    let mesh = Mesh::start(Plan {
+        nodes: 1,
+        sets: vec!["resp.listen=127.0.0.1:0", "resp.databases=main,sessions"],
+        ..Plan::default()
+    });
+    let Some((server, mut redis)) = source(&mesh, &["--databases", "32"]) else { return };
+    mesh.admin(&["namespace", "create", "main", "--eviction", "none", "--n", "1"]).done();
+    run(&mut redis, &["SET cache:1 x", "SELECT 1", "SET k one", "SELECT 2", "SET k two", "SELECT 20", "SET k twenty"]);
+    Import::start(&mesh, &server, &["--all-databases"]).ends(5, "database 20");
+    Import::of_url(&mesh, &format!("{}/1", url(&server)), &[]).ends(2, "-n sessions");
+    run(&mut redis, &["DEL k", "SELECT 0"]);
+    let mut import = Import::start(&mesh, &server, &["--all-databases", "--skip", "cache:*", "--skip", "tmp"]);
+    import.until("To switch", || {});
+    run(&mut redis, &["MSET cache:2 x tmp x new 1"]);
+    import.switch(0, "cache:* or tmp");
+    let lines = ["MGET old new cache:1 cache:2 tmp", "SELECT 1", "GET k", "SELECT 2", "GET k"];
+    let found = Client::connect(resp::port(&mesh.nodes[0])).try_pipeline(&lines).unwrap();
+    assert_eq!(found, ["[1 1 nil nil nil]", "+OK", "one", "+OK", "two"]);
+    let all = mesh.admin(&["namespace", "list", "-o", "json"]).done().out;
+    assert_eq!(all.replace(' ', "").matches(r#""eviction":"none""#).count(), 3, "{all}");
 }
 
 #[test]

@@ -2,8 +2,11 @@
 //!
 //! Needs `redis-server` (Debian's package redis-server); without it the tests name themselves as skipped.
 
+mod export;
 mod follow;
+mod large;
 mod results;
+mod sentinel;
 mod sources;
 mod tls;
 mod verify;
@@ -19,6 +22,13 @@ use meshwork_transport::Authority;
 
 fn one_node() -> Mesh {
     Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() })
+}
+
+/// A node that accepts large collections and memory limits.
+fn finalized() -> Mesh {
+    let mesh = one_node();
+    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+    mesh
 }
 
 fn url(server: &Redis) -> String {

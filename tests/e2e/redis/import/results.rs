@@ -1,6 +1,6 @@
 //! The result of an import is true: converted values, exit codes, and the estimate of a dry run.
 
-use super::{one_node, put, run, url};
+use super::{finalized, one_node, put, run, url};
 use crate::support::{
     mesh::{Mesh, Plan},
     resp::{self, Client, Redis},
@@ -8,13 +8,6 @@ use crate::support::{
 };
 use serde_json::{Value, json};
 use std::io::Write;
-
-/// A node that accepts large collections and memory limits.
-fn finalized() -> Mesh {
-    let mesh = one_node();
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
-    mesh
-}
 
 #[test]
 fn a_hyperloglog_keeps_its_count_and_knows_its_items() {

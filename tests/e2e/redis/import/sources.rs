@@ -118,6 +118,19 @@ fn the_urls_of_other_clients_work() {
     mesh.cli(&["import", "redis://127.0.0.1:70000"]).ended(2).says(&["port"]);
 }
 
+#[test]
+fn reading_leaves_the_idle_times_alone() {
+    let mesh = one_node();
+    let Some(server) = Redis::start("import", mesh.home(), &["--maxmemory-policy", "allkeys-lfu"]) else { return };
+    let mut redis = Client::connect(server.port);
+    run(&mut redis, &["SET k v"]);
+    let before = redis.ask("OBJECT FREQ k");
+    mesh.cli(&["import", &url(&server)]).done();
+    // Servers before Redis 7.2 cannot do that.
+    let is_supported = redis.ask("CLIENT NO-TOUCH ON") == "+OK";
+    assert_eq!(redis.ask("OBJECT FREQ k") == before, is_supported);
+}
+
 fn start_import(mesh: &Mesh, url: &str, log: &str) -> Process {
     let command = mesh.command(&mesh.seeds(), &mesh.client, &["import", url, "--wait", "5m"]);
     Process::start("import", command, mesh.home().join(log))
@@ -158,6 +171,9 @@ fn an_import_waits_for_a_server_that_loads_its_data() {
     assert!(import.wait(LIMIT).success() && import.said().contains("2000 strings"), "{}", import.said());
 }
 
+/// An RDB file with one key of RedisJSON.
+const MODULE_KEY: &[u8] = b"REDIS0009\xfe\0\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\0\x05\x02{}\0\xff\0\0\0\0\0\0\0\0";
+
 #[test]
 fn an_rdb_file_is_read_through_a_temporary_server() {
     let mesh = one_node();
@@ -186,6 +202,7 @@ fn an_rdb_file_is_read_through_a_temporary_server() {
     import(&["absent.rdb"], "TMPDIR").ended(1).says(&["absent.rdb", "No such file"]);
     for (content, code, words) in [
         (&b"PK\x03\x04"[..], 2, "no RDB file"),
+        (MODULE_KEY, 1, "a server with that module"),
         (b"REDIS0999", 1, "RDB format version 999"),
         (&saved[..saved.len() - 20], 1, "truncated or damaged"),
         (&[&saved[..], b"junk"].concat(), 1, "bytes after its RDB data"),
@@ -227,6 +244,10 @@ fn an_aof_is_copied_with_all_its_writes_or_refused() {
         ours.ask("DEL price order");
     }
     mesh.cli(&["import", "cut"]).ended(1).says(&["Unexpected end of file", "redis-check-aof"]);
+    // A server skips a command with an option that it does not know, and starts.
+    let newer = b"*4\r\n$3\r\nSET\r\n$5\r\nprice\r\n$1\r\n1\r\n$6\r\nFUTURE\r\n";
+    std::fs::write(mesh.home().join("newer"), [&later[..], newer].concat()).unwrap();
+    mesh.cli(&["import", "newer"]).ended(1).says(&["syntax error", "as new as the one that wrote"]);
     for part in ["base.rdb", "incr.aof"] {
         mesh.cli(&["import", &format!("appendonlydir/appendonly.aof.2.{part}")]).ended(2).says(&["only one part"]);
     }

@@ -1,12 +1,17 @@
 //! The names of the keys that have changed in the source and must be copied again.
 //!
 //! The feeds add names from their threads, and the mirror takes them. A key has one entry however often it changes.
+//! The changes of large collections go to `LargeKeys` instead.
 
+use super::super::filter::KeyFilter;
+use super::super::source::Type;
+use super::large::{Edit, Job, JobEnd, LargeKeys};
+use super::replica;
+use crate::bulk_write::Target;
 use crate::error::{Exit, Failure};
 use crate::units;
 use bytes::Bytes;
 use meshwork_core::limits::KEY_BYTES_MAX;
-use meshwork_gateway::glob_matches;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
@@ -33,6 +38,8 @@ pub(super) struct Changes {
     pub(super) keys: BTreeMap<(u32, usize), HashMap<Bytes, Option<usize>>>,
     /// Whether any key may have changed.
     pub(super) all: bool,
+    /// The oldest change among the keys that `LargeKeys` has handed back.
+    handed_back_since: Option<Instant>,
     bytes: u64,
 }
 
@@ -53,19 +60,32 @@ pub(super) struct FeedState {
     pub(super) has_write_event: bool,
 }
 
+impl FeedState {
+    /// Whether it follows the replication stream.
+    pub(super) fn has_offsets(&self) -> bool {
+        self.way == replica::WAY
+    }
+}
+
 /// See the module.
 pub(super) struct Backlog {
     pub(super) changes: Changes,
+    pub(super) large: LargeKeys,
     pub(super) feeds: Vec<FeedState>,
     /// The error that ends the import.
     pub(super) failure: Option<Failure>,
     /// The reasons why only a comparison can show that the mesh is complete.
     pub(super) doubts: BTreeSet<String>,
+    /// The reason why all keys must be compared once, which may happen while the writers run.
+    pub(super) unverified: Option<String>,
+    /// The first keys that other clients have written in the mesh, each with its namespace.
+    pub(super) other_writes: BTreeSet<String>,
     pub(super) resumes: u64,
+    begun: Instant,
     write: Instant,
     /// `None`: all databases.
     database: Option<u32>,
-    pattern: Option<String>,
+    filter: KeyFilter,
     bytes_max: u64,
 }
 
@@ -74,16 +94,20 @@ pub(super) struct Backlog {
 pub(super) struct SharedBacklog(Arc<Mutex<Backlog>>);
 
 impl SharedBacklog {
-    pub(super) fn new(servers: usize, database: Option<u32>, pattern: Option<String>, bytes_max: u64) -> Self {
+    pub(super) fn new(servers: usize, database: Option<u32>, filter: KeyFilter, bytes_max: u64) -> Self {
         Self(Arc::new(Mutex::new(Backlog {
             changes: Changes { all: true, ..Changes::default() },
             feeds: vec![FeedState::default(); servers],
             failure: None,
             doubts: BTreeSet::new(),
+            large: LargeKeys::new(bytes_max),
+            unverified: None,
+            other_writes: BTreeSet::new(),
             resumes: 0,
+            begun: Instant::now(),
             write: Instant::now(),
             database,
-            pattern,
+            filter,
             bytes_max,
         })))
     }
@@ -105,8 +129,19 @@ impl Backlog {
 
     /// Notes that a key may have changed.
     pub(super) fn add(&mut self, server: usize, database: u32, key: Bytes, cause: Cause) {
-        let matches = self.pattern.as_ref().is_none_or(|pattern| glob_matches(pattern.as_bytes(), &key));
-        if !self.follows(database) || !matches {
+        self.add_edit(server, database, key, cause, |_| None);
+    }
+
+    /// As `add`. For a large collection, `edit` finds the changed elements.
+    pub(super) fn add_edit(
+        &mut self,
+        server: usize,
+        database: u32,
+        key: Bytes,
+        cause: Cause,
+        edit: impl FnOnce(&Bytes) -> Option<Edit>,
+    ) {
+        if !self.follows(database) || !self.filter.admits(&key) {
             return;
         }
         match cause {
@@ -114,6 +149,11 @@ impl Backlog {
             Cause::Removal => self.feeds[server].removal = Some(Instant::now()),
             Cause::NoClient => {}
         }
+        let (since, id) = (self.feeds[server].complete_until.unwrap_or(self.begun), (database, key));
+        if self.large.add(&id, since, || edit(&id.1)) {
+            return;
+        }
+        let key = id.1;
         let length = if let Cause::Set(length) = cause { Some(length) } else { None };
         let bytes = key.len() as u64 + ENTRY_BYTES;
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
@@ -133,7 +173,46 @@ impl Backlog {
 
     /// Notes that any key may have changed.
     pub(super) fn add_all(&mut self) {
-        (self.changes, self.write) = (Changes { all: true, ..Changes::default() }, Instant::now());
+        self.large.add_all(self.complete_until().unwrap_or(self.begun));
+        let handed_back_since = self.changes.handed_back_since;
+        (self.changes, self.write) = (Changes { all: true, handed_back_since, ..Changes::default() }, Instant::now());
+    }
+
+    /// See `HandOver`. The mesh has all changes before `since`, or none.
+    pub(super) fn hand_over(
+        &mut self,
+        (server, database, key): (usize, u32, &Bytes),
+        large: Option<Type>,
+        target: &Arc<Target>,
+        since: Option<Instant>,
+    ) -> bool {
+        let id = (database, key.clone());
+        if let Some(kind) = large {
+            self.large.adopt(id.clone(), (server, kind), target);
+        }
+        self.large.add(&id, since.unwrap_or(self.begun), || None)
+    }
+
+    fn complete_until(&self) -> Option<Instant> {
+        self.feeds.iter().map(|feed| feed.complete_until).min().flatten()
+    }
+
+    pub(super) fn take_large(&mut self) -> Option<Job> {
+        self.large.take(self.complete_until()?)
+    }
+
+    pub(super) fn finish_large(&mut self, job: &Job, end: &JobEnd) {
+        self.large.finish(job, end);
+        if matches!(end, JobEnd::HandedBack) {
+            self.add(job.server, job.database, job.key.clone(), Cause::NoClient);
+            self.changes.handed_back_since = self.changes.handed_back_since.into_iter().chain([job.since]).min();
+        }
+    }
+
+    /// The time before which the mesh has all changes, after a round up to `until`. `None` during the first copy.
+    pub(super) fn copied_until(&self, until: Instant) -> Option<Instant> {
+        let unfinished = [self.large.copied_until(), self.changes.handed_back_since];
+        Some(unfinished.into_iter().flatten().fold(until, Instant::min)).filter(|until| *until > self.begun)
     }
 
     /// Takes the changes, and the time before which they are complete; `None` until all feeds have attached.
@@ -144,8 +223,7 @@ impl Backlog {
         if !self.changes.all {
             self.feeds.iter_mut().for_each(|feed| feed.gaps = 0);
         }
-        let until = self.feeds.iter().map(|feed| feed.complete_until).min().flatten();
-        Ok(until.map(|until| (std::mem::take(&mut self.changes), until)))
+        Ok(self.complete_until().map(|until| (std::mem::take(&mut self.changes), until)))
     }
 
     /// Whether a server has queued keys, but has neither shown its notification setting nor sent a write event.

@@ -7,10 +7,14 @@ use super::super::connection::{Replies, malformed};
 use super::super::wire::Reply;
 use super::backlog::Cause;
 use super::feed::{Break, Feed};
+use super::large::Edit;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
 use meshwork_core::limits::KEY_BYTES_MAX;
 use std::{cell::Cell, io};
+
+/// The arguments of a longer command are not kept, so it counts as a change of a whole collection.
+const ARGUMENTS_BYTES_MAX: usize = 1 << 20;
 
 /// Whether an argument can name a changed key or a database. The first argument has the index 0.
 fn matters(command: &[u8], index: usize, follows_store: bool) -> bool {
@@ -41,15 +45,25 @@ fn number(word: &Bytes) -> io::Result<u32> {
     std::str::from_utf8(word).ok().and_then(|word| word.parse().ok()).ok_or_else(|| malformed("PSYNC"))
 }
 
-/// Reads one command, and adds its keys to the backlog. `selected` is the stream's current database.
-pub(super) async fn read(feed: &Feed, replies: &mut Replies, selected: &Cell<u32>) -> Result<(), Break> {
+/// Reads one command, and adds its keys to the backlog. `selected` is the stream's current database, and `offset`
+/// its position.
+pub(super) async fn read(feed: &Feed, replies: &mut Replies, selected: &Cell<u32>, offset: u64) -> Result<(), Break> {
     let Reply::List(length @ 1..) = replies.next(0).await? else { return Err(malformed("PSYNC").into()) };
     let Reply::Text(name) = replies.next(KEY_BYTES_MAX).await? else { return Err(malformed("PSYNC").into()) };
     let (name, mut words, mut has_long_key) = (name.to_ascii_uppercase(), Vec::new(), false);
     let mut cause = if matches!(&name[..], b"DEL" | b"UNLINK" | b"HDEL") { Cause::Removal } else { Cause::Client };
-    let mut follows_store = false;
+    let (mut follows_store, mut arguments, mut bytes) = (false, Some(Vec::new()).filter(|_| name != b"SET"), 0);
     for index in 0..length - 1 {
-        let (argument, is_wanted) = (replies.next(KEY_BYTES_MAX).await?, matters(&name, index, follows_store));
+        let is_wanted = matters(&name, index, follows_store);
+        let most = if is_wanted || arguments.is_none() { KEY_BYTES_MAX } else { ARGUMENTS_BYTES_MAX };
+        let argument = replies.next(most).await?;
+        match (&argument, &mut arguments) {
+            (Reply::Text(word), Some(all)) if bytes < ARGUMENTS_BYTES_MAX => {
+                bytes += size_of::<Bytes>() + word.len();
+                all.push(word.clone());
+            }
+            _ => arguments = None,
+        }
         follows_store = matches!(&argument, Reply::Text(word) if is_store(word));
         match argument {
             Reply::Text(value) if index == 1 && name == b"SET" => cause = Cause::Set(value.len()),
@@ -84,7 +98,10 @@ pub(super) async fn read(feed: &Feed, replies: &mut Replies, selected: &Cell<u32
             let next = "use Redis 5 or later, with `CONFIG SET lua-replicate-commands yes`";
             return Err(Failure::new(Exit::Failed, what).next(next).into());
         }
-        _ => words.into_iter().for_each(|key| backlog.add(feed.index, database, key, cause)),
+        _ => {
+            let edit = |key: &Bytes| Edit::of(&name, arguments.as_ref()?, key, offset);
+            words.into_iter().for_each(|key| backlog.add_edit(feed.index, database, key, cause, edit));
+        }
     }
     Ok(())
 }

@@ -6,12 +6,17 @@
 use super::super::ImportArgs;
 use super::super::address::Address;
 use super::super::connection::Dialer;
-use super::super::database::{self, Database};
+use super::super::database::{self, Database, MeshKeys};
+use super::super::destination::{Destination, WriteMode};
+use super::super::pairing::Pairing;
 use super::super::report::{Report, printable};
-use super::super::source::TYPE_CHANGED;
-use super::super::survey::Survey;
+use super::super::source::{TYPE_CHANGED, Type};
+use super::super::survey::{Left, Survey};
 use super::super::verify::Comparison;
 use super::backlog::{Cause, SharedBacklog};
+use super::large::ELEMENTS_MAX;
+use super::other_writers::OtherWriters;
+use super::silent_writes::SilentWrites;
 use super::status::Status;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
@@ -26,12 +31,14 @@ const ROUND_MIN: Duration = Duration::from_millis(20);
 pub(super) struct Mirror<'a> {
     pub(super) args: &'a ImportArgs,
     pub(super) mesh: &'a Mesh,
+    pub(super) pairing: &'a Pairing,
     pub(super) address: &'a Address,
     pub(super) dialer: &'a Dialer,
     pub(super) survey: &'a Survey,
     pub(super) backlog: &'a SharedBacklog,
     pub(super) status: &'a Status,
     pub(super) databases: BTreeMap<u32, Database>,
+    pub(super) silent_writes: SilentWrites,
     /// Counts each copy of a key.
     pub(super) report: Report,
     pub(super) full_copies: u64,
@@ -47,17 +54,30 @@ impl Mirror<'_> {
             if self.databases.contains_key(&number) {
                 continue;
             }
-            let mut database =
-                Database::open(self.args, self.mesh, self.dialer, self.survey, number, &mut self.report).await?;
-            let name = self.args.namespace_of(number)?;
-            if database.destination.target().ttl(None).is_some() {
+            let (filter, output) = (&self.pairing.filter, self.status.output);
+            self.pairing.check_selectable(number)?;
+            let creates = self.args.all_databases && number != 0;
+            let mode = WriteMode { creates, follows: true, replaces: self.args.follow.replace, ..WriteMode::default() };
+            let destination =
+                Destination::open(self.mesh, (self.pairing, number), mode, &mut self.report, output).await?;
+            let mut database = Database::open(destination, (self.dialer, self.survey), number, filter).await?;
+            database.sources.iter_mut().for_each(|source| source.follows(ELEMENTS_MAX));
+            let (name, target) = (self.pairing.namespace_of(number)?, database.destination.target());
+            if target.ttl(None).is_some() {
                 let what = format!("the namespace {name} has a ttl_max, so its keys could expire before the switch");
                 return Err(Failure::new(Exit::Refused, what).next("remove that limit until after the switch"));
             }
-            if !self.args.follow.replace
-                && let Some(key) = database.find_in_mesh(async |_, keys| Ok(keys.into_iter().next())).await?
+            OtherWriters { target: target.clone(), filter: filter.clone(), backlog: self.backlog.clone(), output }
+                .start()
+                .await;
+            let mut scan = MeshKeys::new(target);
+            while !mode.replaces
+                && let Some(keys) = scan.next(target, filter).await?
             {
-                occupied.push(format!("the namespace {name} has keys, such as {}", printable(&key)));
+                if let Some(key) = keys.first() {
+                    occupied.push(format!("the namespace {name} has keys, such as {}", printable(key)));
+                    break;
+                }
             }
             self.databases.insert(number, database);
         }
@@ -73,9 +93,9 @@ impl Mirror<'_> {
     /// Opens the databases that the source has now, and copies its functions.
     pub(super) async fn refresh(&mut self) -> Result<(), Failure> {
         let survey = Survey::of(self.dialer, &self.address.endpoint, self.args.scope(self.address)).await?;
-        let numbers = database::numbers(self.args, self.mesh, &survey).await?;
+        let numbers = database::numbers(self.pairing, self.mesh, &survey).await?;
         self.open(numbers).await?;
-        self.report.left = survey.left;
+        self.report.left = Left { patterns: self.pairing.filter.skipped.clone(), ..survey.left };
         let texts: Vec<_>;
         (self.report.libraries, texts) = survey.libraries.into_iter().unzip();
         if texts.is_empty() {
@@ -99,10 +119,11 @@ impl Mirror<'_> {
                 self.open([number]).await?;
                 let Database { destination, sources, .. } = self.databases.get_mut(&number).expect("it was opened");
                 sources[server].restrict(keys);
-                destination.copy(&mut sources[server], &mut self.report, &self.status.changed).await?;
+                let hand_over = hand_over((self.backlog, self.status), (server, number), destination);
+                destination.copy(&mut sources[server], &hand_over, &mut self.report, &self.status.changed).await?;
             }
             self.note_doubts();
-            self.status.copied_until.set(Some(until));
+            self.status.copied_until.set(self.backlog.lock().copied_until(until));
         }
         pause.await;
         Ok(())
@@ -123,58 +144,83 @@ impl Mirror<'_> {
         self.refresh().await?;
         self.full_copies += 1;
         self.status.begin(Some("copying all keys"));
-        for database in self.databases.values_mut() {
-            let before = self.report.gone;
-            let delete_extra = async |database: &mut Database, keys: Vec<Bytes>| {
-                for source in &mut database.sources {
-                    database.destination.write(source.absent(keys.clone()).await?, &mut self.report).await?;
+        for (number, Database { destination, sources }) in &mut self.databases {
+            let (before, target) = (self.report.gone, destination.target().clone());
+            let mut scan = MeshKeys::new(&target);
+            let hand_overs: Vec<_> = (0..sources.len())
+                .map(|at| hand_over((self.backlog, self.status), (at, *number), destination))
+                .collect();
+            let delete_extra = async {
+                while let Some(mut keys) = scan.next(&target, &self.pairing.filter).await? {
+                    self.status.keys.inc(keys.len() as u64);
+                    keys.retain(|key| target.may_delete(key));
+                    for (source, hand_over) in sources.iter_mut().zip(&hand_overs) {
+                        destination.write(source.absent(keys.clone()).await?, hand_over, &mut self.report).await?;
+                    }
                 }
-                self.status.keys.inc(keys.len() as u64);
-                Ok(())
+                Ok::<_, Failure>(())
             };
-            let scanned = database.scan_mesh(delete_extra).await;
-            let (keys, name) = (self.report.gone - before, database.destination.target().namespace.name());
+            let scanned = delete_extra.await;
+            let (keys, name) = (self.report.gone - before, target.namespace.name());
             if keys > 0 {
                 self.status.output.say(format!("deleted {keys} keys in {name} that the source lacks"));
                 *self.deleted.entry(name.to_owned()).or_default() += keys;
             }
             scanned?;
-            for source in &mut database.sources {
+            for (source, hand_over) in sources.iter_mut().zip(&hand_overs) {
                 source.rewind();
-                database.destination.copy(source, &mut self.report, &self.status.keys).await?;
+                destination.copy(source, hand_over, &mut self.report, &self.status.keys).await?;
             }
         }
         self.status.begin(None);
         Ok(())
     }
 
-    /// Leaves the keys that a round could not copy to the comparison, because they may change again before it.
+    /// Notes the events of a round that only the comparison of the switch can clear up.
     fn note_doubts(&mut self) {
-        let doubts = &mut self.backlog.lock().doubts;
-        for (why, keys) in std::mem::take(&mut self.report.skipped) {
-            // After a change of its type, a key is in the next round.
-            if why != TYPE_CHANGED && doubts.insert(format!("a key was skipped: {why}")) {
-                let keys = keys.examples();
-                self.status.output.say(format!("warning: the switch fails while these keys cannot be copied: {keys}"));
-            }
-        }
-        if !std::mem::take(&mut self.report.missing).is_empty() {
-            doubts.insert("a collection vanished from the mesh during its copy".to_owned());
+        // After a change of its type, a key is in the next round.
+        for (why, keys) in std::mem::take(&mut self.report.skipped).iter().filter(|(why, _)| **why != TYPE_CHANGED) {
+            self.status.note_skipped(self.backlog, why, &keys.examples());
         }
         if self.databases.values().any(|database| database.destination.target().has_unknown_outcome()) {
-            doubts.insert("a write to the mesh had an unknown outcome".to_owned());
+            self.backlog.lock().doubts.insert("a write to the mesh had an unknown outcome".to_owned());
         }
     }
 
-    /// Compares all keys, and adds the differing keys to the backlog.
-    pub(super) async fn compare(&mut self) -> Result<Comparison, Failure> {
-        let mut comparison = Comparison::default();
+    /// Compares all keys if that is due, and copies the differing ones. The writers may still run.
+    pub(super) async fn verify_if_due(&mut self) -> Result<(), Failure> {
+        let Some(why) = self.backlog.lock().unverified.clone() else { return Ok(()) };
+        self.status.output.say(format!("comparing all keys, because {why}"));
+        let different = self.compare(true).await?.different;
+        if different > 0 {
+            self.status.output.say(format!("{different} keys differ: copying them again"));
+        }
+        self.catch_up().await.map(drop)
+    }
+
+    /// Compares all keys or only the streams, and adds the differing keys to the backlog.
+    pub(super) async fn compare(&mut self, takes_all: bool) -> Result<Comparison, Failure> {
+        if takes_all {
+            self.backlog.lock().unverified = None;
+            self.silent_writes.record(self.dialer, self.survey.servers(), self.backlog).await?;
+        }
+        let (mut comparison, filter) = (Comparison::default(), takes_all.then_some(&self.pairing.filter));
         self.status.begin(Some("comparing"));
         for (number, database) in &mut self.databases {
             let differs = |server, key| self.backlog.lock().add(server, *number, key, Cause::NoClient);
-            comparison.add(database, &self.status.keys, differs).await?;
+            comparison.add(database, filter, &self.status.keys, differs).await?;
         }
         self.status.begin(None);
         Ok(comparison)
     }
+}
+
+/// The `HandOver` of one database on one server.
+fn hand_over<'a>(
+    (backlog, status): (&'a SharedBacklog, &'a Status),
+    (server, database): (usize, u32),
+    destination: &Destination,
+) -> impl Fn(&Bytes, Option<Type>) -> bool + use<'a> {
+    let target = destination.target().clone();
+    move |key, large| backlog.lock().hand_over((server, database, key), large, &target, status.copied_until.get())
 }

@@ -1,44 +1,58 @@
 //! `import --follow`: copies the source, and then each key that changes, until the operator switches.
 //!
-//! No command is replayed. The source only names the changed keys, and the import copies their current state. A copy
-//! can be repeated, so no increment is applied twice, and scripts need no support.
+//! The source only names the changed keys and elements, and the import copies their current state. A copy can be
+//! repeated, so no increment is applied twice, and scripts need no support.
 //!
 //! - `feed` gets the names, by `replica` and `commands` or by `notifications`, and adds them to the `backlog`.
-//! - `mirror` copies them. `status` shows the lag, and `topology` watches for events that no feed shows.
+//! - `mirror` copies them, and `large` the large collections. `status` shows the lag.
+//! - `topology`, `failover`, `silent_writes` and `other_writers` watch for events that no feed shows.
 //! - `switch` ends the import, with `pause`, and `summary` is the result.
 
 mod backlog;
 mod commands;
+mod failover;
 mod feed;
+mod large;
 mod mirror;
 mod notifications;
+mod other_writers;
 mod pause;
 mod replica;
+mod silent_writes;
 mod status;
 mod summary;
 mod switch;
 mod topology;
 
-use super::ImportArgs;
-use super::address::Address;
-use super::connection::Dialer;
+use super::pairing::Pairing;
 use super::report::{self, Report};
 use super::survey::Survey;
 use super::verify::Comparison;
+use super::{ImportArgs, Server};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::signals::Signals;
 use crate::units;
 use backlog::SharedBacklog;
 use clap::Args;
+use failover::Failovers;
 use feed::Feed;
 use meshwork_client::Mesh;
 use mirror::Mirror;
 use pause::Pause;
+use silent_writes::SilentWrites;
 use status::Status;
-use std::{cell::Cell, collections::BTreeMap, time::Duration};
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 use summary::Summary;
+use switch::Switched;
 use topology::Topology;
+
+/// How often the source is asked for commands that send no notification.
+const SILENT_WRITES_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct FollowArgs {
@@ -49,7 +63,8 @@ pub(super) struct FollowArgs {
     /// With --follow, overwrite existing keys in the namespace. Keys missing from the source are deleted
     #[arg(long, requires = "follow", conflicts_with_all = ["keep", "dry_run"])]
     replace: bool,
-    /// With --follow, block all writes to the source for this time from the switch on, such as 5m
+    /// With --follow, block all writes to the source for this time from the switch on, such as 5m. It is refused for a
+    /// source with Sentinel
     #[arg(long, requires = "follow", conflicts_with_all = ["keep", "dry_run"])]
     #[arg(value_parser = units::span, value_name = "DURATION")]
     pause: Option<Duration>,
@@ -59,36 +74,48 @@ pub(super) struct FollowArgs {
 }
 
 /// `meshwork import --follow`.
-pub(super) async fn run(args: &ImportArgs, mesh: &Mesh, address: &Address, output: Output) -> Result<(), Failure> {
-    let (dialer, scope) = (Dialer::new(address, args.tls.clone(), args.wait, output)?, args.scope(address));
+pub(super) async fn run(
+    args: &ImportArgs,
+    (mesh, pairing): (&Mesh, &Pairing),
+    Server { ref address, dialer, sentinel }: Server,
+    output: Output,
+) -> Result<(), Failure> {
+    let scope = args.scope(address);
     let survey = &Survey::of(&dialer, &address.endpoint, scope).await?;
     if survey.is_cluster && !args.cluster {
         return Err(Failure::usage("the source is a node of a cluster").next("add --cluster to follow all primaries"));
     }
     report::left(&survey.left).iter().for_each(|text| output.say(format!("warning: not copied: {text}")));
     let dialer = &dialer.reconnecting();
+    let failovers = Failovers::new((dialer, &address.endpoint), sentinel.as_ref(), args.follow.pause.is_some(), output);
+    let failovers = Some(&failovers).filter(|_| !survey.is_cluster);
+    if let Some(failovers) = failovers {
+        failovers.check().await?;
+    }
     let mut pause = match args.follow.pause {
         Some(length) => Some(Pause::prepare(dialer, survey, length, output).await?),
         None => None,
     };
     let (servers, bytes_max) = (survey.servers(), args.follow.backlog_max);
-    let backlog = &SharedBacklog::new(servers.len(), scope.database, args.pattern.clone(), bytes_max);
+    let backlog = &SharedBacklog::new(servers.len(), scope.database, pairing.filter.clone(), bytes_max);
     let (status, databases, report) = (&Status::new(output), BTreeMap::new(), Report::default());
     let mut mirror = Mirror {
         args,
         mesh,
+        pairing,
         address,
         dialer,
         survey,
         backlog,
         status,
         databases,
+        silent_writes: SilentWrites::default(),
         report,
         full_copies: 0,
         deleted: BTreeMap::new(),
     };
     mirror.refresh().await?;
-    let topology = Topology::record(args, mesh, dialer, survey).await;
+    let topology = Topology::record((mesh, pairing), (dialer, survey), failovers).await;
     for (index, server) in servers.into_iter().cloned().enumerate() {
         let (dialer, backlog) = (dialer.clone(), backlog.clone());
         Feed { index, server, dialer, backlog, unread_max: bytes_max / 2, wait: args.wait, output }.start();
@@ -97,6 +124,7 @@ pub(super) async fn run(args: &ImportArgs, mesh: &Mesh, address: &Address, outpu
     let (signals, is_switching) = (Signals::new()?.and_hangup()?, Cell::new(false));
     let ended = tokio::select! {
         ended = follow(mirror, &topology, pause.as_mut(), &is_switching) => ended,
+        failure = large::run(dialer, survey, backlog, status) => Err(failure),
         failure = status.show(backlog) => Err(failure),
         failure = topology.watch(backlog) => Err(failure),
         failure = handle_signals(signals, status, &is_switching) => Err(failure),
@@ -123,21 +151,27 @@ pub(super) async fn run(args: &ImportArgs, mesh: &Mesh, address: &Address, outpu
 async fn follow(
     mut mirror: Mirror<'_>,
     topology: &Topology<'_>,
-    mut pause: Option<&mut Pause>,
+    pause: Option<&mut Pause>,
     is_switching: &Cell<bool>,
 ) -> Result<Summary, Failure> {
     mirror.catch_up().await?;
+    mirror.verify_if_due().await?;
     let steps = match pause {
         Some(_) => "press Ctrl-C when the lag is short; that pauses the writes of the source",
         None => "stop the writers, wait for lag 0, and press Ctrl-C",
     };
     mirror.status.output.say(format!("copied {} keys. To switch, {steps}", mirror.report.copied));
+    let mut asked = Instant::now();
     while !is_switching.get() {
+        if asked.elapsed() >= SILENT_WRITES_INTERVAL {
+            mirror.silent_writes.check(mirror.dialer, mirror.backlog).await?;
+            asked = Instant::now();
+        }
+        mirror.verify_if_due().await?;
         mirror.round().await?;
     }
-    let comparison = switch::run(&mut mirror, topology, pause.as_deref_mut()).await?;
-    let left = if let Some(pause) = pause { Some(pause.confirm().await?) } else { None };
-    Ok(Summary::of(mirror, comparison, left))
+    let Switched { comparison, pause_seconds_left } = switch::run(&mut mirror, topology, pause).await?;
+    Ok(Summary::of(mirror, comparison, pause_seconds_left))
 }
 
 /// The first SIGINT after the copy starts the switch. Any other signal cancels the import, so that the shutdown of this

@@ -1,9 +1,10 @@
 //! Follows the keyspace notifications of a server that forbids `PSYNC`.
 //!
 //! Redis answers a `PING` after all earlier notifications, which shows how far the feed is. Some writes, such as
-//! `FLUSHDB` and `XACK`, send no notification, so the switch always compares all keys.
+//! `FLUSHDB` and `XACK`, send no notification, so the import compares all keys (`silent_writes`).
 
-use super::super::connection::{Replies, malformed};
+use super::super::address::Endpoint;
+use super::super::connection::{Connection, Replies, malformed};
 use super::super::wire::{List, Pipeline, Tree};
 use super::backlog::Cause;
 use super::feed::{Break, Feed, MESSAGES_PER_TURN, PROBE_INTERVAL};
@@ -16,9 +17,24 @@ const MESSAGE_MAX: usize = 4096;
 /// The classes of events for all types that can be copied.
 const CLASSES: &str = "g$lshzxet";
 
-fn unusable(feed: &Feed, why: &str, next: &str) -> Break {
-    let what = format!("cannot follow the keyspace notifications of Redis at {}: {why}", feed.server);
-    Failure::new(Exit::Failed, what).next(format!("{next}; or allow `+psync +replconf +info`")).into()
+fn unusable(server: &Endpoint, why: &str, next: &str) -> Failure {
+    let what = format!("cannot follow the keyspace notifications of Redis at {server}: {why}");
+    Failure::new(Exit::Failed, what).next(format!("{next}; or allow `+psync +replconf +info`"))
+}
+
+/// Fails if `notify-keyspace-events` lacks a class. Returns whether the server shows that setting.
+pub(super) async fn check_setting(connection: &mut Connection, server: &Endpoint) -> Result<bool, Failure> {
+    let setting = connection.query(&["CONFIG", "GET", "notify-keyspace-events"]).await?.ok();
+    match setting.and_then(|reply| reply.get("notify-keyspace-events")?.parsed::<String>()) {
+        Some(on) if on.contains('E') && (on.contains('A') || CLASSES.chars().all(|class| on.contains(class))) => {
+            Ok(true)
+        }
+        Some(on) => {
+            let next = format!("set it to {on}EA, with CONFIG SET or in the parameters of your service");
+            Err(unusable(server, &format!("notify-keyspace-events is {on:?}"), &next))
+        }
+        None => Ok(false),
+    }
 }
 
 /// Follows the notifications until the connection breaks.
@@ -29,23 +45,17 @@ pub(super) async fn follow(feed: &Feed) -> Result<Infallible, Break> {
     if role.is_none() {
         feed.output.say(format!("warning: cannot read the role of {}; check that it is a primary", feed.server));
     }
-    let setting = connection.query(&["CONFIG", "GET", "notify-keyspace-events"]).await?.ok();
-    let setting = setting.and_then(|reply| reply.get("notify-keyspace-events")?.parsed::<String>());
-    feed.backlog.lock().feeds[feed.index].is_setting_unreadable = setting.is_none();
-    match setting {
-        Some(on) if on.contains('E') && (on.contains('A') || CLASSES.chars().all(|class| on.contains(class))) => {}
-        Some(on) => {
-            let next = format!("set it to {on}EA, with CONFIG SET or in the parameters of your service");
-            return Err(unusable(feed, &format!("notify-keyspace-events is {on:?}"), &next));
-        }
-        None => feed.output.say(
+    let is_readable = check_setting(&mut connection, &feed.server).await?;
+    feed.backlog.lock().feeds[feed.index].is_setting_unreadable = !is_readable;
+    if !is_readable {
+        feed.output.say(
             "warning: cannot read notify-keyspace-events; without EA in it, the import sees neither lag nor writers",
-        ),
+        );
     }
     if let Err(reason) = connection.query(&["PSUBSCRIBE", "__keyevent@*"]).await? {
-        return Err(unusable(feed, &reason, "allow `+psubscribe &__keyevent@*`"));
+        return Err(unusable(&feed.server, &reason, "allow `+psubscribe &__keyevent@*`").into());
     }
-    feed.backlog.lock().doubts.insert("notifications do not show every write".to_owned());
+    feed.backlog.lock().unverified = Some("notifications do not show every write".to_owned());
     feed.attached("keyspace notifications")?;
     let ((mut replies, mut requests), pinged) = (connection.split(), Cell::new(None));
     let ping = async {
@@ -71,7 +81,7 @@ async fn read(feed: &Feed, replies: &mut Replies, pinged: &Cell<Option<Instant>>
             match replies.tree(MESSAGE_MAX).await?.as_ref().map(Tree::branch) {
                 Ok([_, _, channel, key]) => note(feed, channel, key).ok_or_else(|| malformed("PSUBSCRIBE"))?,
                 Ok(_) => feed.confirm(pinged.take().ok_or_else(|| malformed("PING"))?),
-                Err(List::Refused(reason)) => return Err(unusable(feed, reason, "allow `+ping`")),
+                Err(List::Refused(reason)) => return Err(unusable(&feed.server, reason, "allow `+ping`").into()),
                 Err(_) => feed.backlog.lock().add_invalid(),
             }
             if pinged.get().is_none() {

@@ -10,6 +10,8 @@ use super::feed::{Break, Feed, MESSAGES_PER_TURN, PROBE_INTERVAL};
 use super::topology::check_role;
 use std::{cell::Cell, convert::Infallible, io, time::Instant};
 
+pub(super) const WAY: &str = "PSYNC";
+
 /// The end of the last complete command.
 pub(super) struct Position {
     replication_id: String,
@@ -58,7 +60,7 @@ pub(super) async fn follow(feed: &Feed, position: &mut Option<Position>) -> Resu
     let (position, has_snapshot) = match (&answer.split(' ').collect::<Vec<_>>()[..], position) {
         (["+FULLRESYNC", id, offset], position) => {
             let offset = Cell::new(offset.parse().map_err(|_| malformed("PSYNC"))?);
-            feed.attached("PSYNC")?;
+            feed.attached(WAY)?;
             (&*position.insert(Position { replication_id: (*id).to_owned(), offset, database: Cell::new(0) }), true)
         }
         (["+CONTINUE", ..], Some(position)) => {
@@ -129,7 +131,7 @@ async fn read(feed: &Feed, replies: &mut Replies, position: &Position) -> Result
     loop {
         for _ in 0..MESSAGES_PER_TURN {
             let before = replies.consumed();
-            commands::read(feed, replies, &position.database).await?;
+            commands::read(feed, replies, &position.database, position.offset.get()).await?;
             position.offset.set(position.offset.get() + replies.consumed() - before);
         }
         tokio::task::yield_now().await;

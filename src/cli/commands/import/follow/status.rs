@@ -40,16 +40,27 @@ impl Status {
         self.keys.set_position(0);
     }
 
+    /// Leaves keys that cannot be copied to the comparison of the switch, because they may change again before it.
+    pub(super) fn note_skipped(&self, backlog: &SharedBacklog, why: &str, keys: &str) {
+        if backlog.lock().doubts.insert(format!("a key was skipped: {why}")) {
+            self.output.say(format!("warning: the switch fails while these keys cannot be copied: {keys}"));
+        }
+    }
+
     fn line(&self, backlog: &SharedBacklog) -> Option<String> {
         let (backlog, keys) = (backlog.lock(), self.changed.position());
         if let Some(task) = self.task.get() {
             return Some(format!("{task}: {} keys read", self.keys.position()));
         }
-        let until = self.copied_until.get()?;
+        let Some(until) = self.copied_until.get() else {
+            return Some(backlog.large.busy())
+                .filter(|left| *left > 0)
+                .map(|left| format!("copying {left} large collections"));
+        };
         if until >= backlog.last_write() && until.elapsed() < STALE_AFTER {
             return Some(format!("lag 0: {keys} changed keys copied"));
         }
-        let waiting: usize = backlog.changes.keys.values().map(HashMap::len).sum();
+        let waiting = backlog.changes.keys.values().map(HashMap::len).sum::<usize>() + backlog.large.busy();
         Some(format!("lag {:.1} s: {keys} changed keys copied, {waiting} queued", until.elapsed().as_secs_f64()))
     }
 

@@ -21,6 +21,10 @@ pub(super) struct Summary {
     resumes: u64,
     /// The number of keys that the full copies have deleted, by namespace.
     deleted: BTreeMap<String, u64>,
+    /// The first keys that other clients have written in the mesh.
+    other_writes: BTreeSet<String>,
+    #[serde(skip)]
+    replaces: bool,
     created: Vec<String>,
     libraries: BTreeSet<String>,
     left: Left,
@@ -30,7 +34,7 @@ pub(super) struct Summary {
 
 impl Summary {
     pub(super) fn of(mirror: Mirror<'_>, comparison: Option<Comparison>, pause_seconds_left: Option<u64>) -> Self {
-        let (backlog, full_copies) = (mirror.backlog.lock(), mirror.full_copies);
+        let (mut backlog, full_copies) = (mirror.backlog.lock(), mirror.full_copies);
         let servers = mirror.survey.servers().into_iter().map(ToString::to_string);
         let (followed, resumes) = (servers.zip(backlog.feeds.iter().map(|feed| feed.way)).collect(), backlog.resumes);
         let report::Report { copied, created, libraries, left, .. } = mirror.report;
@@ -42,6 +46,8 @@ impl Summary {
             full_copies,
             resumes,
             deleted,
+            replaces: mirror.args.follow.replace,
+            other_writes: std::mem::take(&mut backlog.other_writes),
             created,
             libraries,
             left,
@@ -66,6 +72,12 @@ impl Summary {
         let times = if self.full_copies == 1 { "once".to_owned() } else { format!("{} times", self.full_copies) };
         rows.push(("copied", format!("all keys {times}, and {} changed keys", self.changed)));
         rows.extend(self.deleted.iter().map(|(name, keys)| ("deleted", format!("{keys} keys in {name}"))));
+        if !self.other_writes.is_empty() {
+            let keys = Vec::from_iter(self.other_writes.iter().cloned()).join(", ");
+            let rest = if self.replaces { "deleted" } else { "kept" };
+            rows.push(("others", format!("other clients wrote to keys such as {keys}")));
+            rows.push(("", format!("the import has restored the keys of the source, and {rest} the others")));
+        }
         rows.extend(self.created.iter().map(|name| ("created", format!("the namespace {name}"))));
         rows.extend(self.libraries.iter().map(|name| ("library", name.clone())));
         rows.extend(self.comparison.iter().flat_map(Comparison::rows));

@@ -1,11 +1,13 @@
 //! Detects the events that no feed shows: moved slots or a new role in the source, and possible losses in the mesh.
 
-use super::super::ImportArgs;
 use super::super::address::Endpoint;
 use super::super::connection::Dialer;
+use super::super::pairing::Pairing;
 use super::super::survey::Survey;
 use super::backlog::SharedBacklog;
+use super::failover::Failovers;
 use crate::error::{Exit, Failure};
+use futures_util::future::OptionFuture;
 use meshwork_admin::{members, rpc};
 use meshwork_client::Mesh;
 use meshwork_core::value::Hlc;
@@ -16,13 +18,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The incarnation and the evictions of each owner; `None` if one does not answer.
 type Nodes = Option<BTreeMap<String, (Hlc, u64)>>;
 
-async fn nodes(args: &ImportArgs, mesh: &Mesh) -> Nodes {
+async fn nodes(pairing: &Pairing, mesh: &Mesh) -> Nodes {
     let owners = rpc::status(mesh).await.ok()?.members.into_iter().filter(|it| it.partitions > 0).collect();
     let node = |member: members::MemberReport| {
         let figures = member.reported.ok()?.namespaces?;
         // The figures without a name are the sum of the namespaces that have none of their own.
-        let written =
-            figures.iter().filter(|it| args.all_databases || it.name.is_empty() || it.name == args.namespace());
+        let written = figures.iter().filter(|it| pairing.has_all || it.name.is_empty() || it.name == pairing.namespace);
         Some((member.observed.name, (member.observed.incarnation, written.map(|it| it.evictions).sum())))
     };
     members::ask(mesh, owners).await.into_iter().map(node).collect()
@@ -39,16 +40,22 @@ pub(super) fn check_role(server: &Endpoint, role: Option<&str>) -> Result<(), Fa
 
 /// Both sides as they were before the copy.
 pub(super) struct Topology<'a> {
-    args: &'a ImportArgs,
+    pairing: &'a Pairing,
     mesh: &'a Mesh,
     dialer: &'a Dialer,
     survey: &'a Survey,
+    /// `None` for a cluster.
+    pub(super) failovers: Option<&'a Failovers<'a>>,
     nodes: Nodes,
 }
 
 impl<'a> Topology<'a> {
-    pub(super) async fn record(args: &'a ImportArgs, mesh: &'a Mesh, dialer: &'a Dialer, survey: &'a Survey) -> Self {
-        Self { args, mesh, dialer, survey, nodes: nodes(args, mesh).await }
+    pub(super) async fn record(
+        (mesh, pairing): (&'a Mesh, &'a Pairing),
+        (dialer, survey): (&'a Dialer, &'a Survey),
+        failovers: Option<&'a Failovers<'a>>,
+    ) -> Self {
+        Self { pairing, mesh, dialer, survey, failovers, nodes: nodes(pairing, mesh).await }
     }
 
     pub(super) async fn check_source(&self) -> Result<(), Failure> {
@@ -59,19 +66,26 @@ impl<'a> Topology<'a> {
         for server in self.survey.servers() {
             check_role(server, self.dialer.connect(server).await?.role().await?.as_deref())?;
         }
-        Ok(())
+        if let Some(failovers) = self.failovers { failovers.check().await } else { Ok(()) }
     }
 
     pub(super) async fn check_mesh(&self, backlog: &SharedBacklog) {
         let doubt = "a node of the mesh has evicted keys, started, or not answered";
         let is_known = backlog.lock().doubts.contains(doubt);
-        if !is_known && (self.nodes.is_none() || self.nodes != nodes(self.args, self.mesh).await) {
+        if !is_known && (self.nodes.is_none() || self.nodes != nodes(self.pairing, self.mesh).await) {
             backlog.lock().doubts.insert(doubt.to_owned());
         }
     }
 
     /// Checks both sides until the source has changed.
     pub(super) async fn watch(&self, backlog: &SharedBacklog) -> Failure {
+        tokio::select! {
+            failure = self.poll(backlog) => failure,
+            Some(failure) = OptionFuture::from(self.failovers.map(Failovers::listen)) => failure,
+        }
+    }
+
+    async fn poll(&self, backlog: &SharedBacklog) -> Failure {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if let Err(failure) = self.check_source().await {

@@ -2,12 +2,17 @@
 //!
 //! Keys may change or expire at any time, so a TTL and its value are requested back to back. One pipeline fetches about
 //! `BATCH_BYTES` of values, as `MEMORY USAGE` estimates them, which bounds the memory on both sides. `pages`
-//! reads larger collections, because Redis serves no other client while it sends one whole.
+//! reads larger collections, because Redis serves no other client while it sends one whole. `elements` reads
+//! single elements of those.
 
+mod elements;
 mod pages;
+
+pub(super) use elements::{NamedElements, Shape};
 
 use super::{
     connection::{Connection, Replies, malformed},
+    filter::KeyFilter,
     hyperloglog,
     wire::{List, Pipeline, Refusal, Reply, Tree},
 };
@@ -24,7 +29,7 @@ use meshwork_core::{
     },
 };
 use std::{
-    collections::VecDeque,
+    collections::{HashSet, VecDeque},
     io,
     time::{Duration, Instant},
 };
@@ -168,8 +173,12 @@ struct ScannedKey {
 /// A connection to one database, with the state of the scan.
 pub(super) struct Source {
     connection: Connection,
-    pattern: Option<String>,
+    filter: KeyFilter,
     value_max: usize,
+    /// A collection with more elements is `KeyContent::Large`, whatever its size.
+    elements_max: usize,
+    /// The streams that it has met; `None` unless it `follows`.
+    streams: Option<HashSet<Bytes>>,
     /// Whether the mesh accepts a collection in pages.
     takes_large: bool,
     /// The `SCAN` cursor; `None` after the last page.
@@ -189,7 +198,7 @@ impl Source {
     pub(super) async fn open(
         mut connection: Connection,
         database: u32,
-        pattern: Option<String>,
+        filter: KeyFilter,
         target: &Target,
     ) -> Result<Self, Failure> {
         connection.select(database).await?;
@@ -197,8 +206,10 @@ impl Source {
         let Target { value_max, takes_large, .. } = *target;
         Ok(Self {
             connection,
-            pattern,
+            filter,
             value_max,
+            elements_max: usize::MAX,
+            streams: None,
             takes_large,
             cursor,
             named: Vec::new(),
@@ -207,9 +218,22 @@ impl Source {
         })
     }
 
+    /// Prepares for `--follow`, which copies collections above `elements_max` by their elements.
+    pub(super) fn follows(&mut self, elements_max: usize) {
+        self.streams = Some(HashSet::new());
+        if self.takes_large {
+            self.elements_max = elements_max;
+        }
+    }
+
+    /// Makes `next` read only the streams.
+    pub(super) fn restrict_to_streams(&mut self) {
+        (self.cursor, self.named) = (None, self.streams.iter().flatten().cloned().collect());
+    }
+
     /// The number of keys to copy; `None` with a pattern, where `DBSIZE` does not give it.
     pub(super) async fn count(&mut self) -> Result<Option<u64>, Failure> {
-        if self.pattern.is_some() {
+        if !self.filter.admits_all() {
             return Ok(None);
         }
         Ok(self.connection.query(&["DBSIZE"]).await?.ok().and_then(|count| count.parsed()))
@@ -266,7 +290,7 @@ impl Source {
 
     /// Scans one page of keys. Keys that the mesh cannot store go to `batch`.
     async fn list(&mut self, cursor: &[u8], batch: &mut Batch) -> Result<Vec<Bytes>, Failure> {
-        let pattern = self.pattern.as_deref().unwrap_or("*").as_bytes();
+        let pattern = self.filter.pattern.as_deref().unwrap_or("*").as_bytes();
         let pipeline = Pipeline::of(&[b"SCAN", cursor, b"MATCH", pattern, b"COUNT", PAGE]);
         let read = async |replies: &mut Replies| {
             match replies.next(TEXT_MAX).await? {
@@ -290,7 +314,7 @@ impl Source {
         let (next, listed) = self.connection.ask(&pipeline, read).await?;
         self.cursor = Some(next).filter(|next| **next != b"0"[..]);
         let mut keys = Vec::with_capacity(listed.len());
-        for (key, fault) in listed {
+        for (key, fault) in listed.into_iter().filter(|(key, _)| !self.filter.skips(key)) {
             match fault {
                 Some(why) => batch.push((key, KeyContent::Skipped(why))),
                 None => keys.push(key),
@@ -323,6 +347,9 @@ impl Source {
                 Reply::Text(name) if *name == b"none"[..] => Ok(KeyContent::Gone),
                 Reply::Text(name) => match Type::of(&name) {
                     Ok(kind) => {
+                        if let Some(streams) = self.streams.as_mut().filter(|_| kind == Type::Stream) {
+                            streams.insert(key.clone());
+                        }
                         typed.push((key, kind));
                         continue;
                     }
@@ -351,7 +378,7 @@ impl Source {
             let bytes = if kind.is_string() { length.or(memory) } else { memory };
             let is_large = match (length.unwrap_or(0), bytes) {
                 (length, _) if kind.is_string() => length > most,
-                (length, _) if length.saturating_mul(NAME_BYTES) > most => true,
+                (length, _) if length.saturating_mul(NAME_BYTES) > most || length > self.elements_max => true,
                 (_, Some(bytes)) => bytes / OVERHEAD > most,
                 (length, None) => self.takes_large && length > UNSIZED_ELEMENTS_MAX,
             };

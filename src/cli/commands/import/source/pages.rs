@@ -43,6 +43,8 @@ pub(in super::super) struct Pages<'s> {
     key: Bytes,
     kind: Type,
     count: u64,
+    /// For a stream: only its entries after this one are read, and only the first pending entry of each group.
+    after: Option<StreamId>,
     /// The last step runs first.
     steps: Vec<Step>,
 }
@@ -71,7 +73,13 @@ impl Source {
             }
         };
         let steps = vec![Step::Exists, first];
-        Ok((Pages { source: self, key: key.clone(), kind, count: PAGE_ELEMENTS, steps }, expires))
+        Ok((Pages { source: self, key: key.clone(), kind, count: PAGE_ELEMENTS, after: None, steps }, expires))
+    }
+
+    /// Starts reading the metadata of a stream, and its entries after `id`.
+    pub(in super::super) fn stream_after(&mut self, key: &Bytes, id: StreamId) -> Pages<'_> {
+        let steps = vec![Step::Info];
+        Pages { source: self, key: key.clone(), kind: Type::Stream, count: PAGE_ELEMENTS, after: Some(id), steps }
     }
 }
 
@@ -170,7 +178,7 @@ impl Pages<'_> {
             }
             Step::Info => {
                 let last = reply.get("last-generated-id")?.parsed()?;
-                for group in reply.get("groups")?.branch() {
+                for group in reply.get("groups")?.branch().iter().filter(|_| self.after.is_none()) {
                     let Some([id, _, at, _]) = group.get("pending")?.branch().first().map(Tree::branch) else {
                         continue;
                     };
@@ -181,7 +189,8 @@ impl Pages<'_> {
                 let (mut parts, last_entry) = (parts_of(reply)?, page_from(StreamId::MAX));
                 let before = parts.iter().step_by(2).take_while(|name| **name <= last_entry).count();
                 self.steps.push(Step::Groups(parts.split_off(2 * before)));
-                self.steps.push(Step::Range { first: StreamId::ZERO, last });
+                let first = self.after.map_or(Some(StreamId::ZERO), StreamId::next).filter(|first| *first <= last);
+                self.steps.extend(first.map(|first| Step::Range { first, last }));
                 Some(parts)
             }
             Step::Range { last, .. } => {

@@ -1,0 +1,110 @@
+//! `meshwork export`: Redis gets back what an import has copied.
+
+use super::{finalized, put, run, url};
+use crate::support::resp::{self, Client, Redis};
+
+const FILL: &[&str] = &[
+    "MSET text hello number 42",
+    "SET lasting later EX 1000",
+    "HSET hash a 1 b 2",
+    "EXPIRE hash 2000",
+    "SADD set x y",
+    "ZADD ranked 0.1 one -inf none 1e300 huge",
+    "RPUSH list a b a",
+    "PFADD visits a b c",
+    "EVAL `for i = 1, 9 do redis.call('XADD', 'stream', '1-' .. i, 'n', i) end` 0",
+    "XGROUP CREATE stream workers 0",
+    "XGROUP CREATE stream idle $",
+    "XREADGROUP GROUP workers one COUNT 6 STREAMS stream >",
+    "XACK stream workers 1-3",
+    "XDEL stream 1-5",
+    "XTRIM stream MINID 1-3",
+    "XGROUP CREATE empty g $ MKSTREAM",
+    "EVAL `for i = 1, 3000 do local long = string.rep('x', 400) .. i \
+     redis.call('RPUSH', 'long', long) redis.call('ZADD', 'board', i, long) end` 0",
+    "FUNCTION LOAD `#!lua name=tools\nredis.register_function('one', function() return 1 end)`",
+    "SELECT 3",
+    "SET other 1",
+    "SELECT 0",
+];
+
+const READS: &[&str] = &[
+    "MGET text number lasting",
+    "HMGET hash a b",
+    "SORT set ALPHA",
+    "ZRANGE ranked 0 -1 WITHSCORES",
+    "LRANGE list 0 -1",
+    "PFCOUNT visits",
+    "PFADD visits b",
+    "XINFO STREAM stream",
+    "XRANGE stream - +",
+    "XINFO GROUPS stream",
+    "XPENDING stream workers",
+    "XINFO GROUPS empty",
+    "LRANGE long 0 -1",
+    "ZRANGE board 0 -1 WITHSCORES",
+    "FCALL one 0",
+    "DBSIZE",
+    "SELECT 3",
+    "GET other",
+    "SELECT 0",
+];
+
+#[test]
+fn redis_gets_back_all_types_with_their_expiries() {
+    let mesh = finalized();
+    let [Some(old), Some(new)] = [(); 2].map(|()| Redis::start("export", mesh.home(), &[])) else { return };
+    let (mut before, mut after) = (Client::connect(old.port), Client::connect(new.port));
+    run(&mut before, FILL);
+    put(&mut before, &[b"SET", b"\xff\0\r\n", b"\0\xfe"]);
+    mesh.admin(&["import", &url(&old), "--all-databases", "--strict"]).done();
+    let export = |flags: &[&str]| mesh.admin(&[&["export", &url(&new)], flags].concat());
+    export(&["--verify"]).ended(1).says(&["differ between the mesh and Redis"]);
+    let report = export(&["--all-databases", "-o", "json"]).done().json();
+    assert_eq!((&report["copied"], &report["libraries"]), (&14.into(), &1.into()), "{report}");
+    for line in READS {
+        // The nodes of a stream's tree depend on its history.
+        let facts = |answer: String| {
+            answer.split(" radix-tree-keys").next().unwrap().to_owned()
+                + answer.split("last-generated-id").nth(1).unwrap_or_default()
+        };
+        assert_eq!(facts(after.ask(line)), facts(before.ask(line)), "{line}");
+    }
+    for (key, seconds) in [("lasting", 900..=1000), ("hash", 1900..=2000), ("list", -1..=-1)] {
+        assert!(seconds.contains(&after.ask(&format!("TTL {key}"))[1..].parse::<i64>().unwrap()), "{key}");
+    }
+    export(&["--all-databases", "--verify"]).done();
+
+    run(&mut Client::connect(resp::port(&mesh.nodes[0])), &["RPUSH list c", "INCR number", "SET cache:1 x"]);
+    run(&mut after, &["SET theirs 1"]);
+    export(&[]).ended(5).says(&["has 14 keys", "--replace"]);
+    assert!(export(&["--replace", "--skip", "cache:*"]).done().out.contains("db3: add --all-databases"));
+    assert_eq!(
+        after.try_pipeline(&["LRANGE list 0 -1", "MGET number theirs cache:1"]).unwrap(),
+        ["[a b a c]", "[43 1 nil]"]
+    );
+    let text = export(&["--verify"]).ended(1).out;
+    assert!(
+        text.contains("cache:1 in default: missing in Redis") && text.contains("theirs in default: only in Redis"),
+        "{text}"
+    );
+}
+
+#[test]
+fn an_export_that_redis_cannot_take_fails() {
+    let mesh = finalized();
+    let Some(server) = Redis::start("export", mesh.home(), &[]) else { return };
+    let (mut redis, mut ours) = (Client::connect(server.port), Client::connect(resp::port(&mesh.nodes[0])));
+    run(&mut ours, &["HSET hash a 1 b 2", "HEXPIRE hash 1000 FIELDS 1 a", "SET text 1"]);
+    let export = || mesh.cli(&["export", &url(&server), "--replace"]);
+    if redis.ask("HTTL hash FIELDS 1 a").contains("unknown command") {
+        assert!(export().ended(1).out.contains("hash: the expiry of fields needs Redis 7.4"));
+        assert_eq!(redis.ask("KEYS *"), "[text]");
+    } else {
+        export().done();
+        assert!(redis.ask("HTTL hash FIELDS 2 b a").starts_with("[:-1 :"));
+        mesh.cli(&["export", &url(&server), "--verify"]).done();
+    }
+    run(&mut redis, &["CONFIG SET maxmemory 1"]);
+    export().ended(1).says(&["Redis refuses the writes: OOM"]);
+}
