@@ -166,7 +166,10 @@ fn the_patch_plants_what_the_list_names() {
     let added = patch.lines().filter(|line| line.starts_with('+'));
     let planted: BTreeSet<&str> =
         added.flat_map(|line| line.split("planted::is(\"").skip(1)).filter_map(|rest| rest.split('"').next()).collect();
-    assert_eq!(planted, canaries::ALL.iter().map(|canary| canary.name).collect());
+    let scheduled = include_str!("planted/schedules").lines().filter_map(|line| line.strip_prefix("  \"K"));
+    let scheduled = scheduled.filter_map(|rest| Some(format!("K{}", rest.split('"').next()?)));
+    let listed: BTreeSet<String> = canaries::ALL.iter().map(|canary| canary.name.to_owned()).chain(scheduled).collect();
+    assert_eq!(planted, listed.iter().map(String::as_str).collect());
 }
 
 #[test]
