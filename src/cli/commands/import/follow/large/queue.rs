@@ -82,7 +82,7 @@ pub(in super::super) struct LargeKeys {
     waiting: VecDeque<KeyId>,
     /// `Job::since` of each running job.
     running: BTreeMap<KeyId, Instant>,
-    /// The keys whose lengths have not been equal since a job ended with `JobEnd::Unequal`.
+    /// A key is here from a `JobEnd::Unequal` until a later job finds equal lengths.
     unequal: BTreeSet<KeyId>,
     bytes: u64,
     bytes_max: u64,
@@ -209,7 +209,7 @@ impl LargeKeys {
         waiting.chain(self.running.values().copied()).min()
     }
 
-    /// A key whose copy may have other elements than the source.
+    /// One of the keys with unequal lengths.
     pub(in super::super) fn unequal(&self) -> Option<Bytes> {
         self.unequal.first().map(|(_, key)| key.clone())
     }
