@@ -461,9 +461,11 @@ fn the_charts_show_the_traffic_of_all_nodes_from_before_the_console_was_opened()
     (0..3).for_each(|node| mesh.launch(node));
     let mut clients = [1, 2, 3].map(|node| regions::redis(&mesh, node));
     clients.iter_mut().for_each(|client| drop(client.ask_until("SET greeting hello", "OK")));
-    let begun = now();
+    let (begun, mut key) = (now(), 0);
     wait_for(2 * LIMIT, "traffic for three ticks", || {
-        clients.iter_mut().for_each(|client| drop(client.ask("SET greeting hello")));
+        // A node counts the requests that it coordinates, and a single key has only three of the four as owners.
+        key += 1;
+        clients.iter_mut().for_each(|client| drop(client.ask(&format!("SET key:{key} hello"))));
         if now() > begun + 16.0 { Ok(()) } else { Err("too early".to_owned()) }
     });
 
