@@ -229,5 +229,6 @@ def headline(sections: dict) -> str:
         ["calls that succeeded at a second attempt", calls(crash.MESH, "slow"), calls(crash.REDIS_CLUSTER, "slow"), ""],
         pair(f"our weakest rate a second, against one Redis ({TRANSACTIONS[weakest]})", *rates),
     ]
-    rust = f"The Rust client sends {median(sections['three_nodes'], 'sloppy')} requests a second to three such nodes."
+    rust_rate = median(sections["three_nodes"], "sloppy")
+    rust = f"With quorum reads, the Rust client sends {rust_rate} requests a second to three nodes."
     return f"\n{table(['', 'meshwork', 'Redis', 'ratio'], rows)}\n\n{rust}\n\n"
