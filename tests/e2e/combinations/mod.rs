@@ -14,7 +14,7 @@
 //! | `MESHWORK_COMBINATIONS_SEED` | runs this seed instead of the fixed ones, or as the first fresh one |
 //! | `MESHWORK_COMBINATIONS_EVENTS` | keeps only these events, separated by commas, to shorten a failure |
 //! | `MESHWORK_COMBINATIONS_COUNT` | the number of fresh seeds; the default is 100 |
-//! | `MESHWORK_COMBINATIONS_SERVER` | another binary for nodes and commands, such as a release build |
+//! | `MESHWORK_COMBINATIONS_SERVER` | another binary for nodes and commands, such as that of the profile `checked` |
 //!
 //! A seed fixes the plan. The commands also depend on timing, because clients keep writing during an event.
 
@@ -46,6 +46,7 @@ const RUNS_AT_ONCE: usize = 3;
 const NODES_AT_ONCE: usize = 9;
 /// So many fixed seeds run by default. The long step of CI runs all.
 const DEFAULT_SEEDS: usize = 2;
+const SERVER_VARIABLE: &str = "MESHWORK_COMBINATIONS_SERVER";
 
 fn number_in(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
@@ -74,9 +75,10 @@ fn run_seeds(seeds: Vec<u64>, shows_progress: bool) {
         ended.notify_one();
         let failure = outcome.err().map(|panic| {
             let why = panic.downcast_ref::<String>().map_or("see its output above", String::as_str);
+            let server = std::env::var(SERVER_VARIABLE).map(|path| format!("{SERVER_VARIABLE}={path:?} "));
             let repeat =
                 format!("MESHWORK_COMBINATIONS_SEED={seed} cargo test --workspace --test e2e fixed_seeds_pass");
-            format!("{plan}\n{why}\nrepeat: {repeat}")
+            format!("{plan}\n{why}\nrepeat: {}{repeat}", server.unwrap_or_default())
         });
         if shows_progress {
             // A long run that is stopped early must have shown why a seed failed.

@@ -55,7 +55,7 @@ impl Site {
         sets.push(if setup.divides_slots { "resp.cluster_mode=redirect" } else { "resp.cluster_mode=emulated" });
         sets.extend(shape.has_slot_placement.then_some("cluster.placement=slots"));
         sets.extend(setup.is_encrypted.then(|| &*format!("encryption.keys={KEY_FILE}").leak()));
-        let named = std::env::var_os("MESHWORK_COMBINATIONS_SERVER").unwrap_or_else(|| BINARY.into());
+        let named = std::env::var_os(super::SERVER_VARIABLE).unwrap_or_else(|| BINARY.into());
         let binary = std::fs::canonicalize(&named).unwrap_or_else(|error| panic!("the server {named:?}: {error}"));
         let (memory, tables) = (format!("{}MiB", setup.memory_bytes() >> 20).leak(), tables.leak());
         let (shards, relayed) = (setup.shards, shape.is_drawn);
