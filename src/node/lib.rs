@@ -32,7 +32,7 @@
 //! - `storage`: the store on disk, and the node's identity.
 //! - `shared`: the state that threads share, their mailboxes, and the shard lock.
 //! - `telemetry` (statistics, logs, traces), [`config`], `keyring` and `store_key` (encryption at rest), `clock`,
-//!   `allocator` and `error`.
+//!   `allocator`, `purge_delay` and `error`.
 
 mod allocator;
 mod clock;
@@ -42,6 +42,8 @@ mod handle;
 mod http;
 mod keyring;
 mod local;
+#[cfg(feature = "mimalloc")]
+mod purge_delay;
 mod shared;
 mod start;
 mod storage;

@@ -26,8 +26,10 @@ const HOST_SHARE: u64 = 16;
 static BOUND: OnceLock<ResidentBound> = OnceLock::new();
 
 /// Declares that this process runs only the node of `config`. The node then also evicts by the resident memory of the
-/// process. Call it before the node starts.
+/// process, and a small node returns freed memory sooner. Call it before the node starts.
 pub fn bound_resident_memory(config: &Config) {
+    #[cfg(feature = "mimalloc")]
+    crate::purge_delay::fit_to(config.memory.bytes());
     BOUND.get_or_init(|| ResidentBound::new(config.memory.bytes(), config.node.data_dir.is_some(), usable_memory()));
 }
 
