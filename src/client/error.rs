@@ -92,7 +92,7 @@ impl ErrorKind {
             Self::Timeout => "retry, or allow a longer deadline",
             Self::Unknown => "read the key before you repeat a write that must not happen twice",
             Self::Overloaded => "send less at once, or retry later",
-            Self::Unavailable { .. } => "look at `meshwork status`: are enough nodes up?",
+            Self::Unavailable { .. } => "look at `meshwork status`: are enough nodes up, and is no disk full?",
             Self::WrongKind => "use the view that fits the namespace's kind",
             Self::TooLarge => "store less under one key, or raise the namespace's value_max",
             Self::Invalid => "correct the call",

@@ -396,8 +396,9 @@ impl Writer {
         let (reserve, enough) = (space.reserve(self.tables), space.enough(self.tables));
         let low = || {
             format!(
-                "{} has {} left, and the store needs {}: durable writes are refused here until there is more room, except deletes and \
-                 flushes; flush or delete entries, free room on that disk, or give the node a larger one",
+                "{} has {} left, and the store needs {}: durable writes are refused here until there is more room, \
+                 except deletes and flushes while the reserve lasts; flush or delete entries, free room on that disk, \
+                 or give the node a larger one",
                 self.recovery.location.data_dir.display(),
                 format_bytes(space.free),
                 format_bytes(enough)
