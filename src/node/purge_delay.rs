@@ -34,7 +34,7 @@ mod tests {
             // SAFETY: the option exists, and no other test sets it.
             unsafe { mi_option_get(PURGE_DELAY) }
         };
-        // The first result also shows that the number still names this option, whose default is 1000.
+        // The default of the purge delay is 1000. So this also fails if mimalloc renumbers its options.
         assert_eq!([4096, 1024, 256, 32, 0].map(delay_at), [1000, 1000, 256, 32, 1]);
     }
 }
