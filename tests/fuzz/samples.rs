@@ -9,7 +9,7 @@ use meshwork_core::{
         StreamChange, StreamId,
         mutation::{Draw, score_bytes},
         query::By,
-        stream::{GroupChange, NewId, StreamQuery, Trim},
+        stream::{Claim, GroupChange, NewId, StreamQuery, Trim, Which},
     },
     wire::Ttl,
 };
@@ -29,6 +29,11 @@ pub(crate) fn mutations() -> Vec<Vec<Mutation<'static>>> {
     let add = |trim| Stream(StreamChange::Add { id: NewId::Now, present: false, trim, fields: vec![b"f", b"v"] });
     let group = |change| Stream(StreamChange::Group(b"g", change));
     let (from, to) = (StreamId { ms: 0, seq: 0 }, StreamId { ms: u64::MAX, seq: 0 });
+    let claim = |times| {
+        let (consumer, which) = (&b"c"[..], Which::From(from, 1));
+        let claim = Claim { consumer, idle: 0, which, at: None, times, force: false, quiet: false, last: None };
+        group(GroupChange::Claim(claim))
+    };
     let fields = vec![Field { name: b"e", value: b"v", expires_at: Some(Wall(1 << 42)) }];
     let mut registers = Registers::default();
     registers.add(7, 3);
@@ -77,6 +82,12 @@ pub(crate) fn mutations() -> Vec<Vec<Mutation<'static>>> {
                 query(Query::Stream(StreamQuery::Entries { from, to, down: false, most: 5 })),
                 query(Query::Stream(StreamQuery::State { group: Some(b"g") })),
                 group(GroupChange::Again { consumer: b"c", after: from, most: 1 }),
+                // Mutated bytes seldom put a counter at its maximum.
+                claim(Some(u64::MAX)),
+                claim(None),
+                Stream(StreamChange::Remember { last: to, added: Some(u64::MAX), deleted: None }),
+                add(None),
+                Stream(StreamChange::EntriesRead(b"g", u64::MAX)),
             ],
         ),
     ];

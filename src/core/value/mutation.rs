@@ -258,8 +258,10 @@ impl MutationResult {
     pub fn append(&mut self, later: Self) {
         match (self, later) {
             (Self::Taken(items), Self::Taken(more)) => items.extend(more),
-            (Self::Names { changed, .. }, Self::Names { changed: more, .. }) => *changed += more,
-            (Self::Number(count), Self::Number(more)) => *count += more,
+            (Self::Names { changed, .. }, Self::Names { changed: more, .. }) => {
+                *changed = changed.saturating_add(more);
+            }
+            (Self::Number(count), Self::Number(more)) => *count = count.saturating_add(more),
             _ => {}
         }
     }

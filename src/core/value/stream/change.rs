@@ -273,7 +273,7 @@ impl<'a> StreamChange<'a> {
                 writer.put(entry_name(id), entry);
                 let gone = trim.map_or_else(Vec::new, |trim| trim.gone(stream, Some(id)));
                 gone.into_iter().for_each(|id| writer.remove(entry_name(id)));
-                (summary.last, summary.added) = (id, summary.added + 1);
+                (summary.last, summary.added) = (id, summary.added.saturating_add(1));
                 writer.put(SUMMARY.to_vec(), summary.encode());
                 MutationResult::Taken(vec![id.to_bytes().to_vec()])
             }
@@ -436,7 +436,8 @@ impl GroupChange<'_> {
                 for (id, before) in own {
                     let entry = group.stream.entries(id, id).next().map(|(_, entry)| entry);
                     if entry.is_some() {
-                        writer.put(given(id), PendingEntry { at: now, times: before.times + 1, ..before }.encode());
+                        let times = before.times.saturating_add(1);
+                        writer.put(given(id), PendingEntry { at: now, times, ..before }.encode());
                     }
                     answer.extend(reply_items(id, entry));
                 }
@@ -486,7 +487,7 @@ impl Claim<'_> {
             };
             if is_idle {
                 let times = before.map_or(1, |before| before.times);
-                let times = self.times.unwrap_or(times + u64::from(!self.quiet));
+                let times = self.times.unwrap_or(times.saturating_add(u64::from(!self.quiet)));
                 writer.put(
                     name(id),
                     PendingEntry { consumer: self.consumer, at: self.at.unwrap_or(now), times }.encode(),

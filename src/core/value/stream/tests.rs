@@ -228,6 +228,28 @@ fn entries_that_were_not_confirmed_can_be_claimed() {
 }
 
 #[test]
+fn counters_stop_at_their_maximum() {
+    let mut copy = Copy::new(1);
+    copy.group(GroupChange::Create { after: None, make: true });
+    let id = copy.add("a");
+    copy.mutation(StreamChange::Remember { last: id, added: Some(u64::MAX), deleted: None });
+    copy.add("b");
+    assert_eq!(copy.read(|stream| stream.summary().added), u64::MAX);
+
+    let consumer = &b"one"[..];
+    let claim = |times| {
+        let which = Which::Ids(vec![id]);
+        GroupChange::Claim(Claim { consumer, idle: 0, which, at: None, times, force: true, quiet: false, last: None })
+    };
+    for change in [claim(Some(u64::MAX)), claim(None), GroupChange::Again { consumer, after: StreamId::ZERO, most: 1 }]
+    {
+        copy.group(change);
+        let times = copy.read(|stream| stream.group(b"workers").unwrap().given().next().map(|(_, given)| given.times));
+        assert_eq!(times, Some(u64::MAX));
+    }
+}
+
+#[test]
 fn a_stream_of_the_parts_of_another_one_gives_nothing_twice() {
     let mut copy = Copy::new(1);
     copy.group(GroupChange::Create { after: None, make: true });
