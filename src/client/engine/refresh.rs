@@ -3,7 +3,7 @@
 //! The refresh task (`keep`) dials the seeds until a node welcomes the client. It dials them again when no node
 //! answers, because all nodes may have moved. It installs the layouts that links bring, and asks for the routing when a
 //! response shows a newer epoch. It also asks every 10 s and after an edit's timeout, to learn which nodes are down or
-//! slow.
+//! slow. An embedded node reports each change of its routing at once.
 //!
 //! The timeout task (`sweep`) ticks every 5 ms while calls are in flight, so calls need no timers of their own.
 //!
@@ -34,13 +34,13 @@ const SWEEP_EVERY: Duration = Duration::from_millis(5);
 /// Sweeps without a call in flight before the sweep sleeps.
 const QUIET_SWEEPS: u32 = 200;
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
-/// The same with an embedded node, which answers without a message.
+/// The same with an embedded node. That node reports changes, so this only updates the time.
 const LOCAL_REFRESH_EVERY: Duration = Duration::from_millis(500);
 /// The first pause between two tries to reach the seeds or get a first layout.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 /// The longest such pause, which limits the load on DNS resolvers.
 const RETRY_SELDOM: Duration = Duration::from_secs(2);
-/// The least time between two refreshes, however many responses ask for one.
+/// The least time between two refreshes, unless the embedded node reports a change.
 const REFRESH_PAUSE: Duration = Duration::from_millis(50);
 /// Up to this many members, the client dials all of them eagerly.
 const EAGER_NODES_MAX: usize = 16;
@@ -83,13 +83,20 @@ pub(crate) async fn sweep(mesh: Weak<Shared>, events: Arc<LinkEvents>) {
 pub(crate) async fn keep(mesh: Weak<Shared>, events: Arc<LinkEvents>) {
     let mut changed = events.changed.subscribe();
     let mut asked_first = 0;
+    let mut routing_change = None;
     // When the seeds are next resolved, and the backoff after that.
     let (mut due, mut pause) = (Instant::now(), RETRY_EVERY);
     loop {
         let Some(strong) = mesh.upgrade() else { return };
         changed.mark_unchanged();
+        // A subscription misses earlier changes, so a refresh follows each.
+        let subscribes = routing_change.is_none() && strong.dialer.local.is_some();
+        let routing_changed = routing_change.get_or_insert_with(|| match &strong.dialer.local {
+            Some(local) => local.routing_changed(),
+            None => Box::pin(std::future::pending()),
+        });
         let pending = events.take();
-        let stale = pending.stale;
+        let stale = pending.stale || subscribes;
         strong.learn(pending);
         let wait = if strong.table.load().is_some() && !strong.is_disconnected() {
             (due, pause) = (Instant::now(), RETRY_EVERY);
@@ -109,11 +116,17 @@ pub(crate) async fn keep(mesh: Weak<Shared>, events: Arc<LinkEvents>) {
         }
         let settled = strong.table.load().is_some();
         drop(strong);
-        if settled {
-            tokio::time::sleep(REFRESH_PAUSE).await;
-        }
-        if tokio::time::timeout(wait, changed.changed()).await.is_err() {
-            events.stale();
+        let next_event = async {
+            if settled {
+                tokio::time::sleep(REFRESH_PAUSE).await;
+            }
+            tokio::time::timeout(wait, changed.changed()).await
+        };
+        tokio::select! {
+            () = routing_changed => routing_change = None,
+            event = next_event => if event.is_err() {
+                events.stale();
+            }
         }
     }
 }

@@ -21,12 +21,14 @@ use meshwork_transport::{Authority, Endpoint, Established, Identity, Link, PemPa
 use std::{
     collections::{BTreeMap, HashMap},
     net::SocketAddr,
+    pin::Pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU8, AtomicU64, Ordering},
     },
     time::{Duration, SystemTime},
 };
+use tokio::sync::watch;
 
 /// The fault that a mock node shows.
 #[derive(Clone, Debug, PartialEq)]
@@ -248,7 +250,7 @@ impl FakeMesh {
         let identity = identity(&self.authority, &self.authority.issue(Role::Node, "*", 1).unwrap());
         let addresses: Vec<_> = self.nodes.iter().map(|node| node.address).collect();
         let routing = routing(identity.cluster_id(), &addresses);
-        Arc::new(FakeLocal { store: self.store.clone(), routing, ..FakeLocal::of(false) })
+        Arc::new(FakeLocal { store: self.store.clone(), routing: watch::Sender::new(routing), ..FakeLocal::of(false) })
     }
 
     /// Requests that reached any node.
@@ -375,7 +377,7 @@ fn answer_request(request: Request<'_>, link: &Link, node: &FakeNode, store: &St
 /// A mock embedded node that answers synchronously, so that only the client's own cost remains.
 pub(crate) struct FakeLocal {
     store: Arc<Store>,
-    routing: Routing,
+    pub(crate) routing: watch::Sender<Routing>,
     batches: Arc<AtomicU64>,
     /// Whether it serves local reads on the caller's thread.
     alone: bool,
@@ -391,7 +393,7 @@ impl FakeLocal {
     fn of(alone: bool) -> Self {
         let busy = AtomicU64::new(u64::MAX);
         let routing = routing(meshwork_core::id::ClusterId(7), &[([127, 0, 0, 1], 9).into()]);
-        Self { store: Store::new(), routing, batches: Arc::default(), alone, busy }
+        Self { store: Store::new(), routing: watch::Sender::new(routing), batches: Arc::default(), alone, busy }
     }
 
     pub(crate) fn batches(&self) -> u64 {
@@ -405,7 +407,12 @@ impl LocalLink for FakeLocal {
     }
 
     fn routing(&self) -> Option<Routing> {
-        Some(self.routing.clone())
+        Some(self.routing.borrow().clone())
+    }
+
+    fn routing_changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let mut routing = self.routing.subscribe();
+        Box::pin(async move { drop(routing.changed().await) })
     }
 
     fn node(&self) -> NodeId {

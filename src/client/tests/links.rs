@@ -162,3 +162,16 @@ async fn a_write_that_left_before_its_flush_may_be_applied_when_the_link_is_lost
     let error = write.await.unwrap_err();
     assert!(error.maybe_applied() && error.attempts() == 1, "{error:?}");
 }
+
+#[tokio::test]
+async fn the_routing_of_an_embedded_node_is_followed_without_a_timer() {
+    let local = FakeLocal::new(false);
+    let mesh = Mesh::builder().local(local.clone()).connect().await.unwrap();
+    for up in [false, true, false] {
+        local.routing.send_modify(|routing| routing.members.values_mut().for_each(|member| member.up = up));
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(mesh.shared.table.load().as_ref().as_ref().unwrap().routing, *local.routing.borrow());
+    }
+}

@@ -132,6 +132,12 @@ pub trait LocalLink: Send + Sync {
     /// The layout and the members' addresses; `None` until there is a layout.
     fn routing(&self) -> Option<Routing>;
 
+    /// Ends once `routing` has changed since this call, apart from its time.
+    #[doc(hidden)]
+    fn routing_changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(std::future::pending())
+    }
+
     /// The node's own id, to find it among the owners. Without a disk it may change once, before there is a layout.
     fn node(&self) -> crate::id::NodeId;
 

@@ -91,7 +91,14 @@ impl LocalLink for NodeLink {
         // If the shard is busy, the result has no time. The caller asks again within seconds.
         let tell = |its: &LockedShard| Some(its.shard.wall(self.shared.clocks.now()));
         let wall = self.shared.shards.first().and_then(|lock| lock.share_now(&self.shared, tell));
-        self.shared.routing.load_full().map(|routing| Routing { wall, ..(*routing).clone() })
+        let routing = self.shared.routing.borrow().clone();
+        routing.map(|routing| Routing { wall, ..(*routing).clone() })
+    }
+
+    fn routing_changed(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let mut routing = self.shared.routing.subscribe();
+        // This fails only when the node and all its links are gone.
+        Box::pin(async move { drop(routing.changed().await) })
     }
 
     fn node(&self) -> NodeId {

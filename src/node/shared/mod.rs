@@ -143,7 +143,7 @@ pub(crate) struct Shared {
     pub(crate) turns: Vec<Turns>,
     /// One per shard.
     pub(crate) mailboxes: Vec<Mailbox<WorkerMessage>>,
-    pub(crate) routing: ArcSwapOption<Routing>,
+    pub(crate) routing: watch::Sender<Option<Arc<Routing>>>,
     /// Detects hot keys, so that reads of them are spread over all their owners.
     pub(crate) hot_keys: Arc<HotKeys>,
     /// For callers in this process. Each worker has its own copy.
@@ -221,7 +221,7 @@ impl Shared {
             local_hits: (0..shards).map(|_| LocalHits::default()).collect(),
             turns: (0..shards).map(|_| Turns::default()).collect(),
             mailboxes: (0..shards).map(|_| Mailbox::new(crate::shared::mailbox::MAILBOX_BYTES_MAX)).collect(),
-            routing: ArcSwapOption::empty(),
+            routing: watch::Sender::new(None),
             hot_keys: Arc::default(),
             access: ArcSwap::default(),
             mesh_settings: watch::Sender::default(),
@@ -339,6 +339,13 @@ impl Shared {
         let heartbeat = &self.heartbeats[usize::from(shard)];
         *heartbeat.stats.lock().unwrap_or_else(PoisonError::into_inner) = stats;
         heartbeat.ticked.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Publishes the routing table, if it has changed.
+    pub(crate) fn publish_routing(&self, routing: Option<Routing>) {
+        if self.routing.borrow().as_deref() != routing.as_ref() {
+            self.routing.send_replace(routing.map(Arc::new));
+        }
     }
 
     /// Publishes the statistics of a shard's thread.

@@ -258,6 +258,21 @@ async fn three(mint: &Mint, more: &[&str]) -> Vec<NodeHandle> {
 }
 
 #[tokio::test]
+async fn a_node_reports_a_change_of_its_routing_and_no_repetition() {
+    let mint = Mint::new();
+    let first = mint.start("a", 2, &[], &[]).await;
+    let changed = first.link().routing_changed();
+    assert!(first.link().routing().is_none());
+    let _second = mint.start("b", 2, &[first.addresses().listen], &[]).await;
+    within("the report", changed).await;
+    within("stop", first.stop()).await.unwrap();
+    let reports = first.shared.routing.subscribe();
+    let routing = reports.borrow().as_deref().cloned().unwrap();
+    first.shared.publish_routing(Some(routing));
+    assert!(!reports.has_changed().unwrap());
+}
+
+#[tokio::test]
 async fn three_nodes_form_a_mesh_and_any_of_them_reads_what_another_wrote() {
     let mint = Mint::new();
     let nodes = three(&mint, &[]).await;

@@ -338,7 +338,7 @@ impl ControlPlane {
     }
 
     fn show(&self, now: Now, shared: &Shared) {
-        shared.routing.store(self.node.routing().map(Arc::new));
+        shared.publish_routing(self.node.routing());
         shared.set_status(shared.complete(self.node.status(now)));
     }
 }

@@ -283,7 +283,7 @@ impl Worker {
             return refuse(established, reason);
         }
         // Only clients need the routing table. Nodes get the layout from the control plane.
-        let routing = shared.routing.load_full().filter(|_| hello.node.is_none()).map(|routing| (*routing).clone());
+        let routing = shared.routing.borrow().as_deref().filter(|_| hello.node.is_none()).cloned();
         let welcome = Welcome {
             protocol: PROTOCOL,
             node: shared.own_hello(),

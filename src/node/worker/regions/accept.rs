@@ -54,7 +54,7 @@ pub(crate) async fn run(worker_ref: WorkerRef, incoming: Incoming) {
 }
 
 fn welcome(shared: &Shared, shard: u16) -> Vec<u8> {
-    let routing = shared.routing.load();
+    let routing = shared.routing.borrow().clone();
     let live = routing.iter().flat_map(|routing| routing.members.values()).filter(|member| member.up);
     let nodes = live.map(|member| RegionNode { address: member.address, shards: member.shards }).take(NODES_MAX);
     let first = shared.addresses.advertise;
