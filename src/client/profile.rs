@@ -26,6 +26,7 @@ impl From<Duration> for Deadline {
 pub struct Profile {
     pub(crate) deadline: Deadline,
     pub(crate) metered_deadline: Option<Duration>,
+    pub(crate) edit_reply_timeout: Option<Duration>,
     pub(crate) attempt_read: Duration,
     pub(crate) attempt_write: Duration,
     pub(crate) dial: Duration,
@@ -42,6 +43,7 @@ impl Default for Profile {
         Self {
             deadline: Deadline::After(Duration::from_secs(1)),
             metered_deadline: None,
+            edit_reply_timeout: None,
             attempt_read: Duration::from_millis(300),
             attempt_write: Duration::from_millis(550),
             dial: Duration::from_secs(1),
@@ -99,6 +101,15 @@ impl Profile {
     #[must_use]
     pub fn metered_deadline(mut self, deadline: Duration) -> Self {
         self.metered_deadline = Some(deadline);
+        self
+    }
+
+    /// The longest wait of an edit below 1 KiB for its response, while its node answers or its link is congested. The
+    /// edit must still get its version within the timeout of its attempt. The Redis port uses it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn edit_reply_timeout(mut self, timeout: Duration) -> Self {
+        self.edit_reply_timeout = Some(timeout);
         self
     }
 

@@ -73,6 +73,17 @@ impl<'a> Intent<'a> {
         }
     }
 
+    /// Whether it is a write that depends on the current value, or a step that must not be repeated.
+    #[inline]
+    pub(crate) fn is_edit(&self) -> bool {
+        match self {
+            Self::Replace(..) | Self::Mutate { .. } => true,
+            Self::Step(bytes, _) => !step::is_repeatable(bytes),
+            Self::Read | Self::Write { .. } | Self::Query(_) => false,
+            Self::Vote { .. } | Self::Inspect | Self::List { .. } => false,
+        }
+    }
+
     /// Whether its effect depends on the current value, so that it goes to the key's deciding owner.
     #[inline]
     pub(crate) fn is_conditional(&self) -> bool {
@@ -89,6 +100,12 @@ impl Op<'_> {
     #[inline]
     pub fn writes(&self) -> bool {
         Intent::of(self).writes()
+    }
+
+    /// Whether its sender waits longer for the reply on a congested link (`retry::reply_grace`).
+    #[inline]
+    pub fn is_edit(&self) -> bool {
+        Intent::of(self).is_edit()
     }
 }
 

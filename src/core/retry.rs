@@ -21,6 +21,10 @@ use std::time::Duration;
 const CLOCK_MARGIN: Duration = Duration::from_millis(50);
 /// The margin is at most the attempt's timeout divided by this.
 const MARGIN_SHARE: u32 = 8;
+/// A link counts as congested from this round trip on.
+const CONGESTED_FROM: Duration = Duration::from_millis(10);
+/// There an edit gets so many further round trips, which cover three lost packets in a row.
+const GRACE_ROUND_TRIPS: u32 = 16;
 
 /// The deadline of an attempt that is sent at `now`, in mesh time, by a sender that gives up after `timeout`.
 #[inline]
@@ -33,6 +37,17 @@ pub fn deadline(now: Wall, timeout: Duration) -> Wall {
 pub(crate) fn forwarded_deadline(now: Wall, patience: Duration, of_client: Option<Wall>) -> Wall {
     let own = deadline(now, WRITE_TIMEOUT.max(patience));
     of_client.map_or(own, |of_client| of_client.min(own))
+}
+
+/// The time beyond its timeout that an edit waits for a vote, on a link with this round trip.
+pub(crate) fn vote_grace(round_trip: Duration) -> Duration {
+    if round_trip >= CONGESTED_FROM { round_trip * GRACE_ROUND_TRIPS } else { Duration::ZERO }
+}
+
+/// The time beyond its timeout that the sender of an edit waits for the reply. It is twice `vote_grace`, because the
+/// request and the reply may be lost too.
+pub fn reply_grace(round_trip: Duration) -> Duration {
+    2 * vote_grace(round_trip)
 }
 
 /// Whether it is too late to give an attempt a version.

@@ -502,13 +502,15 @@ impl LentCall<'_, '_> {
             self.stage = Stage::Pausing(self.mesh.pause(LAYOUT_POLL));
             return Ok(Attempt::Deferred);
         };
-        let (end, deadline_ms) = self.attempt_end(now);
+        let (end, timeout_ms) = self.attempt_end(now);
+        let grace_ms = self.reply_grace(now, end);
+        let (reply_by, deadline_ms) = (end + u64::from(grace_ms), timeout_ms.saturating_add(grace_ms));
         let (namespace, consistency, key) = (self.namespace, self.consistency, self.key);
         let (payload, trace) = (&self.payload, &self.trace);
         // A node that forwards the request adds its own vote.
         let forwarding = self.forwarding_link();
         let vote = if forwarding.is_none() { self.own_vote(&link) } else { None };
-        let options = RequestOptions { embedded: forwarding.is_some(), ..self.request_options(now, deadline_ms) };
+        let options = RequestOptions { embedded: forwarding.is_some(), ..self.request_options(now, timeout_ms) };
         let link = forwarding.unwrap_or(link);
         let (vote, sent) = (vote.as_ref().map(CarriedVote), now.max(1));
         let request =
@@ -520,8 +522,8 @@ impl LentCall<'_, '_> {
             (None, Payload::Inquiry(question)) => control::encode(out, id, &InquiryRequest::Inquiry(question.to_vec())),
             (None, _) => unreachable!("all others are operations on keys"),
         };
-        let outgoing =
-            Outgoing { bytes, deadline: self.end, request: request.as_ref().filter(|_| !trace.is_on()), encode };
+        let batched = request.as_ref().filter(|_| !trace.is_on());
+        let outgoing = Outgoing { bytes, deadline: self.end, reply_by, request: batched, encode };
         match link.submit(now, end, self.hash, context.waker(), outgoing) {
             Ok(request_id) => {
                 (self.attempts, self.attempt_ends) = (self.attempts + 1, end);
@@ -579,6 +581,15 @@ impl LentCall<'_, '_> {
             end = end.max(now + time.min(millis(DEADLINE_MAX)));
         }
         (end, u32::try_from((end - now).min(millis(DEADLINE_MAX))).unwrap_or(u32::MAX))
+    }
+
+    /// The most milliseconds after the `end` of an attempt in which its response is still awaited. Only a small edit
+    /// gets any, because no retry can tell what its first attempt did.
+    #[inline]
+    fn reply_grace(&self, now: u64, end: u64) -> u32 {
+        let is_small_edit = || self.metered_bytes().is_none() && self.payload.op().is_some_and(|op| op.is_edit());
+        let Some(timeout) = self.profile().edit_reply_timeout.filter(|_| is_small_edit()) else { return 0 };
+        u32::try_from(now.saturating_add(millis(timeout)).min(self.end).saturating_sub(end)).unwrap_or(u32::MAX)
     }
 
     /// The options of an attempt that begins now and ends after so many milliseconds.

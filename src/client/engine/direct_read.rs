@@ -329,8 +329,13 @@ impl Shared {
         for (at, waker) in (direct.given()..2).zip([waker, Waker::noop()]) {
             let request = vote(at > 0);
             let encode = |out: &mut BytesMut, id| trace.encode(out, |out| Request { id, ..request }.encode(out));
-            let outgoing =
-                Outgoing { bytes: key.len(), deadline: end, request: (!trace.is_on()).then_some(&request), encode };
+            let outgoing = Outgoing {
+                bytes: key.len(),
+                deadline: end,
+                reply_by: 0,
+                request: (!trace.is_on()).then_some(&request),
+                encode,
+            };
             direct.request_ids[at] =
                 Some(direct.links[at].submit(now, now + within, Some(hash), waker, outgoing).ok()?);
         }

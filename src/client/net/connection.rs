@@ -9,13 +9,15 @@
 //!
 //! `dialer` connects the link, and `engine::router` chooses among links.
 
+use crate::clock::millis;
 use crate::mesh_clock::MeshClock;
 use crate::net::pending::{Body, Failure, Outcome, PendingRequests, RequestId, Response};
 use crate::{Error, ErrorKind};
 use bytes::{Bytes, BytesMut};
 use meshwork_core::{
     id::{KeyHash, NamespaceId, NodeId},
-    limits::BULK_SILENCE_MAX,
+    limits::{BULK_SILENCE_MAX, WRITE_TIMEOUT},
+    retry,
     wire::{
         Consistency, DecodeError, FrameType, Op, Reply, ReplyBody, Request,
         batch::{BatchReader, BatchWriter},
@@ -34,6 +36,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -107,6 +110,8 @@ pub(crate) struct Outgoing<'a, F> {
     pub(crate) bytes: usize,
     /// The deadline of its call. The attempt may last until then while a bulk value arrives.
     pub(crate) deadline: u64,
+    /// The attempt may last until then while its node is not silent.
+    pub(crate) reply_by: u64,
     /// The request, unless it needs a frame of its own. Its id is ignored.
     pub(crate) request: Option<&'a Request<'a>>,
     /// Appends its frame, given its id.
@@ -143,6 +148,16 @@ enum Phase {
     Dialing,
     Up(Wire),
     Closed,
+}
+
+impl Phase {
+    /// The time without a frame after which an edit waits no longer. A live node answers probes in between.
+    fn silence_allowed(&self) -> Duration {
+        match self {
+            Self::Up(Wire::Quic(link, _)) => WRITE_TIMEOUT + retry::reply_grace(link.rtt()),
+            Self::Up(Wire::Local { .. }) | Self::Idle | Self::Dialing | Self::Closed => WRITE_TIMEOUT,
+        }
+    }
 }
 
 struct State {
@@ -260,7 +275,7 @@ impl Connection {
         due: u64,
         hash: Option<KeyHash>,
         waker: &Waker,
-        Outgoing { bytes, deadline, request, encode }: Outgoing<'_, impl FnOnce(&mut BytesMut, u64)>,
+        Outgoing { bytes, deadline, reply_by, request, encode }: Outgoing<'_, impl FnOnce(&mut BytesMut, u64)>,
     ) -> Result<RequestId, SubmitError> {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -287,6 +302,7 @@ impl Connection {
                     return Ok(state.pending.park(waker.clone(), due));
                 }
                 state.pending.set_deadline(request_id, deadline);
+                state.pending.set_reply_by(request_id, reply_by);
                 state.unsent += 1;
                 request_id
             }
@@ -295,6 +311,7 @@ impl Connection {
                     return Err(SubmitError::Full);
                 }
                 let request_id = state.pending.wait(waker.clone(), due);
+                state.pending.set_reply_by(request_id, reply_by);
                 self.unanswered.fetch_add(1, Ordering::Relaxed);
                 local::append_request(buffer, hash, |out| encode(out, request_id.0));
                 if buffer.len() >= LOCAL_BATCH_BYTES {
@@ -479,7 +496,8 @@ impl Connection {
             state.pending.postpone(now + 1);
         }
         let silent = state.pending.occupied() > 0 && now.saturating_sub(state.heard) > SILENCE_MS;
-        state.pending.sweep(now, wakers);
+        let silent_at = || state.heard + millis(state.phase.silence_allowed());
+        state.pending.sweep(now, silent_at, wakers);
         if silent {
             self.avoided.store(true, Ordering::Relaxed);
         }

@@ -100,6 +100,8 @@ struct Slot {
     generation: u32,
     /// The deadline of its call.
     deadline: u64,
+    /// Its response is awaited until then, also after its timeout, unless the node is silent.
+    reply_by: u64,
     state: State,
 }
 
@@ -134,13 +136,13 @@ impl PendingRequests {
         let index = match self.free.pop() {
             Some(index) => index as usize,
             None => {
-                self.slots.push(Slot { generation: 0, deadline: NEVER, state: State::Free });
+                self.slots.push(Slot { generation: 0, deadline: NEVER, reply_by: 0, state: State::Free });
                 self.due.push(NEVER);
                 self.slots.len() - 1
             }
         };
         let slot = &mut self.slots[index];
-        (slot.state, slot.deadline) = (state, due);
+        (slot.state, slot.deadline, slot.reply_by) = (state, due, 0);
         self.due[index] = due;
         RequestId::new(slot.generation, index)
     }
@@ -160,6 +162,12 @@ impl PendingRequests {
     #[inline]
     pub(crate) fn set_deadline(&mut self, request_id: RequestId, deadline: u64) {
         self.slots[request_id.index()].deadline = deadline;
+    }
+
+    /// Lets `sweep` keep a request that was sent until `reply_by`.
+    #[inline]
+    pub(crate) fn set_reply_by(&mut self, request_id: RequestId, reply_by: u64) {
+        self.slots[request_id.index()].reply_by = reply_by;
     }
 
     /// No request that was sent times out before `until`, unless its deadline is earlier.
@@ -260,15 +268,20 @@ impl PendingRequests {
         });
     }
 
-    /// Times out the attempts that are due at `now`, and returns whether there were any.
-    pub(crate) fn sweep(&mut self, now: u64, wakers: &mut Vec<Waker>) -> bool {
+    /// Times out the attempts that are due at `now`, and returns whether there were any. One with a later `reply_by` is
+    /// kept until the node counts as silent.
+    pub(crate) fn sweep(&mut self, now: u64, silent_at: impl FnOnce() -> u64, wakers: &mut Vec<Waker>) -> bool {
         if !self.due.iter().any(|due| *due <= now) {
             return false;
+        }
+        let (silent_at, done) = (silent_at(), self.done);
+        for (slot, due) in self.slots.iter().zip(&mut self.due) {
+            *due = (*due).max(silent_at.min(slot.reply_by));
         }
         self.finish_where(wakers, |slot, due| {
             (due <= now).then(|| Err(Failure::Late { sent: matches!(slot.state, State::Waiting(_)) }))
         });
-        true
+        self.done > done
     }
 }
 
@@ -307,7 +320,7 @@ mod tests {
         slots.abandon(unanswered);
         assert!(!slots.has_outcomes());
         slots.complete(taken, answer(Status::Ok), &mut wakers);
-        slots.sweep(100, &mut wakers);
+        slots.sweep(100, || NEVER, &mut wakers);
         assert!(poll(&mut slots, taken).is_ready() && slots.has_outcomes());
         slots.abandon(dropped);
         assert!(!slots.has_outcomes());
@@ -341,9 +354,19 @@ mod tests {
         let (mut slots, mut wakers) = (PendingRequests::default(), Vec::new());
         let soon = slots.wait(Waker::noop().clone(), 10);
         let later = slots.wait(Waker::noop().clone(), 20);
-        assert!(!slots.sweep(9, &mut wakers));
-        assert!(slots.sweep(10, &mut wakers));
+        assert!(!slots.sweep(9, || NEVER, &mut wakers));
+        assert!(slots.sweep(10, || NEVER, &mut wakers));
         assert!(matches!(poll(&mut slots, soon), Poll::Ready(Err(Failure::Late { sent: true }))));
         assert!(poll(&mut slots, later).is_pending());
+    }
+
+    #[test]
+    fn a_request_with_a_later_reply_time_waits_until_that_or_until_its_node_is_silent() {
+        for (silent_at, ends_at) in [(5, 10), (20, 20), (NEVER, 30)] {
+            let (mut slots, mut wakers) = (PendingRequests::default(), Vec::new());
+            let request_id = slots.wait(Waker::noop().clone(), 10);
+            slots.set_reply_by(request_id, 30);
+            assert_eq!((0..40).find(|now| slots.sweep(*now, || silent_at, &mut wakers)), Some(ends_at));
+        }
     }
 }

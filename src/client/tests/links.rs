@@ -175,3 +175,13 @@ async fn the_routing_of_an_embedded_node_is_followed_without_a_timer() {
         assert_eq!(mesh.shared.table.load().as_ref().as_ref().unwrap().routing, *local.routing.borrow());
     }
 }
+
+#[tokio::test]
+async fn an_edit_does_not_wait_for_the_reply_of_a_silent_node() {
+    let (fake, hour) = (FakeMesh::start(1).await, ms(3_600_000));
+    let mesh = fake.connect(patient().deadline(hour).attempt(ms(10_000), ms(100)).edit_reply_timeout(hour)).await;
+    mesh.get("warm").await.unwrap();
+    fake.set_all(&Fault::Mute);
+    let outcome = tokio::time::timeout(ms(60_000), mesh.set("k", "v").if_absent()).await;
+    assert_eq!(kind(outcome.expect("the node counts as silent")), ErrorKind::Unknown);
+}

@@ -136,8 +136,7 @@ impl Coordinator {
         let bytes = request.op.payload_bytes();
         // The owner may keep a value for as long as this node grants extensions.
         let is_extended = bytes >= limits::METERED_BYTES_MIN && knows(&cx.view, to, Some(Feature::Extensions));
-        let is_edit = matches!(classified.intent, Intent::Replace(..) | Intent::Mutate { .. })
-            || matches!(classified.intent, Intent::Step(bytes, _) if !step::is_repeatable(bytes));
+        let is_edit = classified.intent.is_edit();
         let owners_limit = if is_extended || is_edit { subject.limit } else { deadline };
         // The first extension may be held up as long as the value.
         let patience = match is_extended {

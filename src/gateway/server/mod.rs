@@ -40,7 +40,7 @@ use crate::server::shared::Shared;
 use crate::server::threads::Threads;
 use bytes::Bytes;
 use meshwork_client::{Builder, Error, Profile};
-use meshwork_core::wire::port::METERED_WRITE_MS;
+use meshwork_core::wire::port::{METERED_WRITE_MS, WRITE_REPLY_MS};
 use meshwork_core::wire::pubsub::{Published, Purpose};
 use meshwork_transport::IdentityWatch;
 use std::{
@@ -88,8 +88,10 @@ impl Gateway {
         // Redis has no limit on commands in flight. Calls above the client's limit therefore queue until the command
         // timeout.
         let profile = Profile::default().deadline(COMMAND_TIMEOUT).retries(10).queue(true);
-        let builder =
-            builder.profile(profile.metered_deadline(Duration::from_millis(METERED_WRITE_MS.into()))).takes_headers();
+        let profile = profile
+            .metered_deadline(Duration::from_millis(METERED_WRITE_MS.into()))
+            .edit_reply_timeout(Duration::from_millis(WRITE_REPLY_MS.into()));
+        let builder = builder.profile(profile).takes_headers();
         let stopping = watch::Sender::new(false);
         let (report_start, started) = mpsc::sync_channel(1);
         let stop = stopping.clone();

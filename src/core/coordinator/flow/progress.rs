@@ -27,11 +27,6 @@ use std::time::Duration;
 
 /// On a congested link the timeout of a forwarded read begins at most this much later. Its owner may be dead.
 const HELD_UP_MAX: Duration = Duration::from_millis(400);
-/// A link counts as congested from this round trip on.
-const CONGESTED_FROM: Duration = Duration::from_millis(10);
-/// There an edit gets so many further round trips, which cover three lost packets in a row. Its forwarder waits twice
-/// as long, because the request and the reply may be lost too.
-const GRACE_ROUND_TRIPS: u32 = 16;
 
 /// The shard of `member` that a request has asked; `None` if the member has left the layouts.
 fn peer_of(cx: &Context, task: &Task, member: u16) -> Option<PeerShard> {
@@ -44,10 +39,9 @@ fn is_arriving(cx: &Context, task: &Task, member: u16, out: &mut dyn ShardOutbox
     activity.is_some_and(|link| link.bulk_silence < BULK_SILENCE_MAX)
 }
 
-/// The time beyond `WRITE_TIMEOUT` that an edit waits for `member`.
-fn grace(cx: &Context, task: &Task, member: u16, out: &mut dyn ShardOutbox) -> Duration {
-    let round_trip = peer_of(cx, task, member).and_then(|peer| out.activity(peer)).map(|link| link.round_trip);
-    round_trip.filter(|took| *took >= CONGESTED_FROM).unwrap_or_default() * GRACE_ROUND_TRIPS
+/// The round trip to `member`; zero without a link.
+fn round_trip(cx: &Context, task: &Task, member: u16, out: &mut dyn ShardOutbox) -> Duration {
+    peer_of(cx, task, member).and_then(|peer| out.activity(peer)).map_or(Duration::ZERO, |link| link.round_trip)
 }
 
 impl Write {
@@ -59,7 +53,7 @@ impl Write {
             && self.task.origin != Origin::Nobody
             && self.task.deadline <= cx.now.mono
             && pending.any(|at| {
-                let grace = grace(cx, &self.task, targets.member(at), out);
+                let grace = retry::vote_grace(round_trip(cx, &self.task, targets.member(at), out));
                 !grace.is_zero() && waited < WRITE_TIMEOUT + grace
             })
     }
@@ -92,7 +86,7 @@ impl Forwarded {
         let now = cx.now.mono;
         if self.is_edit {
             return self.task.deadline <= now
-                && now < self.started + WRITE_TIMEOUT + 2 * grace(cx, &self.task, self.to, out);
+                && now < self.started + WRITE_TIMEOUT + retry::reply_grace(round_trip(cx, &self.task, self.to, out));
         }
         !self.writes && cx.windows.is_congested(now) && now < self.started + HELD_UP_MAX
     }
