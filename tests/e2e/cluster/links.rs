@@ -1,5 +1,7 @@
 //! How links close and reopen: after a crash, a stop or a short command, and when file descriptors run out.
 
+mod slow;
+
 use crate::support::{
     http,
     mesh::{Mesh, Plan},

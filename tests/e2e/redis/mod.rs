@@ -25,7 +25,6 @@ mod pipeline_order;
 mod pubsub;
 mod scripts;
 mod sentinel;
-mod slow_links;
 mod streams;
 mod threads;
 mod tls;

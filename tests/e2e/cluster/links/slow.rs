@@ -1,6 +1,6 @@
 //! Edits whose deciding owner is behind a slow link that loses packets.
 
-use super::leases::stat;
+use crate::redis::leases::stat;
 use crate::support::{
     mesh::{Mesh, Plan},
     relay::LinkQuality,
