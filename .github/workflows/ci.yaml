@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 60
     # As root on Debian, .ci/run installs its programs. The tests make network namespaces, which needs privileges.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v4

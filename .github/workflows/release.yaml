@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 120
     # The files need the glibc of this image, or a later one.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v4

@@ -558,7 +558,7 @@ impl Observer {
         // The reply to a mutation carries its result, not the value. The reply to a step carries a key's state.
         let (edits, is_step) = (tracked.kind == "edit", tracked.kind.ends_with("step"));
         let shows_entry = !edits && !is_step && tracked.kind != "inspect";
-        let shown = Some(reply).filter(|_| shows_entry && !tracked.is_counter);
+        let shown = (shows_entry && !tracked.is_counter).then_some(reply);
         if let Some((invariant, what)) = shown.and_then(|reply| self.replicas.on_reply(tracked.key, reply)) {
             self.findings.push(Finding { invariant, t: at / 1_000, what, ops: Vec::new() });
         }

@@ -83,7 +83,7 @@ fn decode_from(value: &[u8], from: &[u8]) -> Option<ValueJson> {
         Kind::Stream => {
             let entry = |(id, entry): (StreamId, &[u8])| {
                 let fields = fields(entry);
-                let pairs = fields.chunks_exact(2).map(|pair| (words(pair[0]), text(pair[1])));
+                let pairs = fields.as_chunks::<2>().0.iter().map(|pair| (words(pair[0]), text(pair[1])));
                 json!([id.to_string(), Value::Object(pairs.collect())])
             };
             let entries = Stream::new(&typed)?.entries(StreamId::ZERO, StreamId::MAX);

@@ -267,7 +267,7 @@ pub(crate) fn is_region_name(name: &str) -> bool {
 }
 
 /// The bytes of a key. Short keys need no allocation.
-pub(crate) type KeyBytes = smallvec::SmallVec<[u8; 24]>;
+pub(crate) type KeyBytes = smallvec::SmallVec<u8, 24>;
 
 #[cfg(test)]
 mod tests {

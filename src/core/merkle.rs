@@ -99,7 +99,7 @@ pub(crate) fn from_bytes(leaves: &[u8], bits: u32) -> Option<Vec<u64>> {
         return None;
     }
     let fold = |part: &[u8]| {
-        let words = part.chunks_exact(8).map(|word| u64::from_be_bytes(word.try_into().unwrap_or_default()));
+        let words = part.as_chunks().0.iter().copied().map(u64::from_be_bytes);
         words.fold(0u64, u64::wrapping_add)
     };
     Some(leaves.chunks(leaves.len() >> count.ilog2().min(bits)).map(fold).collect())

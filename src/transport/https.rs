@@ -41,7 +41,6 @@ impl HttpsAcceptor {
     }
 
     /// Begins the handshake. It has no timeout; drop it if it takes too long.
-    #[must_use]
     pub fn accept(&self, tcp: TcpStream) -> HttpsHandshake {
         let accept = self.0.accept(tcp);
         Box::pin(async move {

@@ -76,7 +76,7 @@ pub(crate) fn check(input: &[u8]) {
     // Bytes are compared, because a score may be NaN.
     let encoded = mutation.encode();
     assert_eq!(Mutation::decode(&encoded).map(|again| again.encode()), Some(encoded));
-    let held = Some(held).filter(|_| !one.is_empty());
+    let held = (!one.is_empty()).then_some(held);
     for merge_time in MERGE_TIMES {
         let Some((result, _)) = apply(&mutation, held, 102, merge_time) else { continue };
         let encoded = result.encode();

@@ -141,7 +141,7 @@ impl Cluster<'_> {
             op,
             vote: None,
             options: RequestOptions {
-                deadline: Some(deadline).filter(|_| op != Op::Get),
+                deadline: (op != Op::Get).then_some(deadline),
                 embedded,
                 ..RequestOptions::default()
             },

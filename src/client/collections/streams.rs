@@ -54,7 +54,7 @@ impl StreamEntry {
     fn read(id: &[u8], entry: &[u8]) -> Result<Self, Error> {
         let id = StreamId::of(id).ok_or_else(|| unexpected_reply(&MutationResult::Taken(vec![id.to_vec()])))?;
         let copy = Bytes::copy_from_slice;
-        let fields = fields(entry).chunks_exact(2).map(|pair| (copy(pair[0]), copy(pair[1]))).collect();
+        let fields = fields(entry).as_chunks::<2>().0.iter().map(|pair| (copy(pair[0]), copy(pair[1]))).collect();
         Ok(Self { id, fields })
     }
 }
@@ -71,7 +71,7 @@ any_value!(Streams);
 fn entries(answer: MutationResult) -> Result<Vec<StreamEntry>, Error> {
     match answer {
         MutationResult::Taken(parts) => {
-            parts.chunks_exact(2).map(|pair| StreamEntry::read(&pair[0], &pair[1])).collect()
+            parts.as_chunks::<2>().0.iter().map(|pair| StreamEntry::read(&pair[0], &pair[1])).collect()
         }
         MutationResult::Refused(Refusal::NoStream) => Ok(Vec::new()),
         other => Err(unexpected_reply(&other)),
@@ -236,7 +236,8 @@ type Delivered = Option<Vec<StreamEntry>>;
 fn delivered(answer: MutationResult) -> Result<Delivered, Error> {
     match answer {
         MutationResult::Values(values) => {
-            let pairs = values.chunks_exact(2).filter_map(|pair| Some((pair[0].as_deref()?, pair[1].as_deref()?)));
+            let pairs =
+                values.as_chunks::<2>().0.iter().filter_map(|pair| Some((pair[0].as_deref()?, pair[1].as_deref()?)));
             pairs.map(|(id, entry)| StreamEntry::read(id, entry)).collect::<Result<_, _>>().map(Some)
         }
         MutationResult::Refused(Refusal::NoStream | Refusal::NoGroup) => Ok(None),

@@ -49,7 +49,7 @@ impl SingleFlight {
     /// Whether a warning may be logged at this time. It then counts as logged.
     pub(crate) fn may_warn(&self, now: u64) -> bool {
         let next = |next| (next <= now).then_some(now + WARNING_PAUSE);
-        self.next_warning.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+        self.next_warning.try_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 }
 

@@ -442,7 +442,7 @@ impl LocalLink for FakeLocal {
         what: InlineMode,
         answered: &mut dyn FnMut(&Reply<'_>),
     ) -> bool {
-        let is_busy = || self.busy.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
+        let is_busy = || self.busy.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok();
         if !matches!(request.op, Op::Vote { .. }) && (what != InlineMode::All || is_busy()) {
             return false;
         }

@@ -404,7 +404,7 @@ pub(super) fn validate(
         slot: rules.slot,
         hash,
         partition: hash.partition(ring.partitions()),
-        key: KeyBytes::from_slice(request.key),
+        key: KeyBytes::from(request.key),
         copies,
         write: 0,
         write_asked: write,

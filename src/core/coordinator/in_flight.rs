@@ -374,7 +374,7 @@ mod tests {
             slot: NamespaceSlot(0),
             hash: KeyHash(1),
             partition: PartitionId(0),
-            key: KeyBytes::from_slice(&vec![0; usize::try_from(key_bytes).unwrap()]),
+            key: KeyBytes::from(&vec![0; usize::try_from(key_bytes).unwrap()][..]),
             copies: 1,
             write: 1,
             write_asked: 1,

@@ -70,7 +70,7 @@ pub(super) struct Item {
 impl Item {
     pub(super) fn new(key: &[u8], version: Version, expires_at: Option<Wall>, since: Wall, step: Step) -> Self {
         Self {
-            key: KeyBytes::from_slice(key),
+            key: KeyBytes::from(key),
             version,
             expires_at,
             since,

@@ -388,7 +388,7 @@ impl Importer {
     pub(super) fn on_pull(&mut self, host: &mut dyn Host, from: PeerShard, frame: &[u8]) {
         let Some(PeerMessage::Pull { key, round, question, .. }) = nested(frame) else { return };
         let Some((_, route)) = self.route_of(key.hash) else { return };
-        (route.asker, route.until) = (Some(from).filter(|_| !question.is_empty()), host.now() + ROUTE_LEASE);
+        (route.asker, route.until) = ((!question.is_empty()).then_some(from), host.now() + ROUTE_LEASE);
         if round == 0 && !question.is_empty() {
             route.pull_link = route.link;
         }

@@ -38,7 +38,7 @@ pub(crate) struct Export {
 }
 
 /// Most inputs change one entry.
-pub(crate) type ExportList = smallvec::SmallVec<[Export; 1]>;
+pub(crate) type ExportList = smallvec::SmallVec<Export, 1>;
 
 /// The changes since they were last taken.
 #[derive(Debug, Default)]
@@ -70,7 +70,7 @@ impl Exports {
         self.noted.push(Export {
             slot,
             hash,
-            key: KeyBytes::from_slice(key),
+            key: KeyBytes::from(key),
             kind,
             version,
             expires_at,

@@ -212,7 +212,7 @@ impl Reclaim {
             return None;
         }
         if let Some((_, at)) = listed.requested.filter(|(requested, _)| *requested == version) {
-            self.listed.extend(Some(listed).filter(|_| now < at + STALLED_AFTER));
+            self.listed.extend((now < at + STALLED_AFTER).then_some(listed));
             return None;
         }
         self.listed.push_back(Listed { requested: Some((version, now)), ..listed });

@@ -195,7 +195,7 @@ pub(super) struct Head<R = Vec<Run>> {
 }
 
 /// A head that is only looked at. Its first runs need no allocation.
-pub(super) type PeekedHead = Head<SmallVec<[Run; 4]>>;
+pub(super) type PeekedHead = Head<SmallVec<Run, 4>>;
 
 impl PeekedHead {
     /// The head of a typed value.

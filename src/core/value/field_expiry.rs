@@ -127,7 +127,7 @@ impl<'a> Edit<'_, 'a> {
         self.expiries.remove(name);
         if at > self.wall {
             self.changes.insert(Cow::Borrowed(name), Some(value));
-            self.expiries.extend(Some((name, at)).filter(|_| at != NEVER));
+            self.expiries.extend((at != NEVER).then_some((name, at)));
         } else if self.expiry(name).is_some() {
             self.changes.insert(Cow::Borrowed(name), None);
         }

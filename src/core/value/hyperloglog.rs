@@ -87,26 +87,26 @@ impl Registers {
             return used().flat_map(single).collect();
         }
         // Four ranks are three bytes.
-        let packed = |four: &[u8]| {
+        let packed = |four: &[u8; 4]| {
             let bits = four.iter().fold(0u32, |bits, rank| bits << 6 | u32::from(*rank));
             let [_, bytes @ ..] = bits.to_be_bytes();
             bytes
         };
-        self.0.chunks_exact(4).flat_map(packed).collect()
+        self.0.as_chunks::<4>().0.iter().flat_map(packed).collect()
     }
 
     /// Decodes registers; `None` if the bytes are malformed.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut read = Self::default();
         if bytes.len() == TABLE {
-            for (four, ranks) in bytes.chunks_exact(3).zip(read.0.chunks_exact_mut(4)) {
+            for (four, ranks) in bytes.as_chunks::<3>().0.iter().zip(read.0.as_chunks_mut::<4>().0) {
                 let bits = four.iter().fold(0u32, |bits, byte| bits << 8 | u32::from(*byte));
                 ranks.iter_mut().enumerate().for_each(|(at, rank)| *rank = (bits >> (18 - 6 * at) & 63) as u8);
             }
             return Some(read);
         }
-        let singles = bytes.chunks_exact(SINGLE);
-        if bytes.len() > TABLE || !singles.remainder().is_empty() {
+        let (singles, rest) = bytes.as_chunks::<SINGLE>();
+        if bytes.len() > TABLE || !rest.is_empty() {
             return None;
         }
         for single in singles {

@@ -40,7 +40,7 @@ pub(crate) fn run(mutation: &Mutation<'_>, value: &mut [u8], held: Version, at: 
 fn run_of(value: &[u8], held: Version) -> Option<(usize, i64, i128)> {
     let runs = usize::from(u16::from_be_bytes([value[10], value[11]]));
     let (mut found, mut total) = (None, 0);
-    for (number, run) in value.get(HEADER..HEADER + runs * RUN)?.chunks_exact(RUN).enumerate() {
+    for (number, run) in value.get(HEADER..HEADER + runs * RUN)?.as_chunks::<RUN>().0.iter().enumerate() {
         let word = |at: usize| u64::from_be_bytes(run[at..at + 8].try_into().expect("eight bytes were sliced"));
         let sum = word(LAST + 8).cast_signed();
         total += i128::from(sum);

@@ -138,6 +138,7 @@ pub trait Packed: Sized + 'static {
     fn unpack(bytes: &[u8]) -> Option<Self>;
 
     /// Items of a list. Incomplete and invalid ones are left out.
+    #[allow(clippy::chunks_exact_to_as_chunks, reason = "the length of an array cannot depend on `Self`")]
     fn list(bytes: &[u8]) -> impl Iterator<Item = Self> + '_ {
         bytes.chunks_exact(Self::LENGTH).filter_map(Self::unpack)
     }

@@ -555,7 +555,7 @@ async fn geoadd(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
         return Err(errors::syntax());
     }
     let mut words = [std::slice::from_ref(key), options].concat();
-    for member in members.chunks_exact(3) {
+    for member in members.as_chunks::<3>().0 {
         let score = Point::new(&member[0], &member[1])?.score();
         words.extend([Bytes::from(score.to_string()), member[2].clone()]);
     }

@@ -205,7 +205,8 @@ async fn hsetex(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
     let (options, pairs) = split_fields(rest, 2)?;
     let options = Options::parse(options, "KEEPTTL")?;
     let (expires_at, Options { has_flag, key_exists, fields_exist, .. }) = (options.time(ctx, "hsetex")?, options);
-    let fields = pairs.chunks_exact(2).map(|pair| Field { name: &pair[0], value: &pair[1], expires_at }).collect();
+    let fields =
+        pairs.as_chunks::<2>().0.iter().map(|pair| Field { name: &pair[0], value: &pair[1], expires_at }).collect();
     match change(ctx, key, FieldChange::Set { fields, keeps_expiry: has_flag, key_exists, fields_exist }).await? {
         MutationResult::Number(is_set) => Ok(Reply::Integer(is_set)),
         other => Err(unexpected_reply(&other)),

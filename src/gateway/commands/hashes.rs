@@ -87,7 +87,7 @@ fn put_fields<'a>(command: &str, arguments: &'a [Bytes], absent: bool) -> Result
     if !rest.len().is_multiple_of(2) {
         return Err(errors::arity(command));
     }
-    let pairs = rest.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect();
+    let pairs = rest.as_chunks::<2>().0.iter().map(|pair| (&*pair[0], &*pair[1])).collect();
     Ok(MutationOp::Put { pairs, only: PutCondition { absent, ..PutCondition::default() } })
 }
 

@@ -155,12 +155,12 @@ pub(crate) async fn zadd(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply
     if raises && rest.len() > 2 {
         return Err(Reply::err("INCR option supports a single increment-element pair"));
     }
-    let scores = rest.chunks_exact(2).map(|pair| float(&pair[0])).collect::<Result<Vec<f64>, Reply>>()?;
+    let scores = rest.as_chunks::<2>().0.iter().map(|pair| float(&pair[0])).collect::<Result<Vec<f64>, Reply>>()?;
     if raises {
         return increment_score(ctx, key, &rest[1], scores[0], only).await;
     }
     let scores: Vec<[u8; 8]> = scores.into_iter().map(score_bytes).collect();
-    let pairs = rest.chunks_exact(2).zip(&scores).map(|(pair, score)| (&*pair[1], &score[..])).collect();
+    let pairs = rest.as_chunks::<2>().0.iter().zip(&scores).map(|(pair, score)| (&*pair[1], &score[..])).collect();
     let answer = mutate(ctx, key, Kind::SortedSet, MutationOp::Put { pairs, only }).await;
     // Wake after an error too, because the write may have been applied.
     ctx.wake(key);

@@ -22,7 +22,7 @@ pub(super) fn decode(text: &[u8]) -> Option<Registers> {
 /// The dense string for these ranks. The last bit of its cached count marks that as outdated.
 pub(super) fn encode(ranks: &[u8]) -> Vec<u8> {
     let mut text = b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80".to_vec();
-    for group in ranks.chunks_exact(4) {
+    for group in ranks.as_chunks::<4>().0 {
         let bits = group.iter().rev().fold(0u32, |bits, rank| bits << 6 | u32::from(rank & 63));
         text.extend(&bits.to_le_bytes()[..3]);
     }
@@ -35,7 +35,7 @@ fn dense(body: &[u8]) -> Option<Registers> {
     }
     let mut registers = Registers::default();
     // Three bytes hold four registers.
-    for (group, bytes) in body.chunks_exact(3).enumerate() {
+    for (group, bytes) in body.as_chunks::<3>().0.iter().enumerate() {
         let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
         (0..4).for_each(|at| registers.add(4 * group + at, ((bits >> (6 * at)) & 63) as u8));
     }

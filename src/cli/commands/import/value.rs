@@ -21,7 +21,7 @@ pub(super) async fn write(
     fields_expire: &[Option<Instant>],
 ) -> Result<Outcome, Error> {
     if !fields_expire.is_empty() {
-        let fields = parts.chunks_exact(2).zip(fields_expire);
+        let fields = parts.as_chunks::<2>().0.iter().zip(fields_expire);
         let fields = fields.map(|(pair, at)| Field {
             name: &pair[0],
             value: &pair[1],
@@ -64,7 +64,8 @@ pub(super) fn fields<'a>(
 
 /// The names and values of a collection, as the mesh stores them.
 pub(super) fn elements(kind: Type, parts: &[Bytes]) -> (Kind, Vec<(&[u8], Bytes)>) {
-    let named = |value: fn(&Bytes) -> Bytes| parts.chunks_exact(2).map(|pair| (&*pair[0], value(&pair[1]))).collect();
+    let named =
+        |value: fn(&Bytes) -> Bytes| parts.as_chunks::<2>().0.iter().map(|pair| (&*pair[0], value(&pair[1]))).collect();
     match kind {
         Type::Text | Type::HyperLogLog => unreachable!("strings have no pages"),
         Type::List => (Kind::List, parts.iter().map(|value| (&[][..], value.clone())).collect()),
@@ -87,7 +88,7 @@ async fn list(target: &Target, key: &Bytes, items: &[Bytes], expires: Option<Ins
 }
 
 async fn stream(target: &Target, key: &Bytes, parts: &[Bytes], expires: Option<Instant>) -> Result<Outcome, Error> {
-    let parts: Vec<(&[u8], &[u8])> = parts.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect();
+    let parts: Vec<(&[u8], &[u8])> = parts.as_chunks::<2>().0.iter().map(|pair| (&*pair[0], &*pair[1])).collect();
     let is_same = |there: &Entry| {
         let there = Typed::decode(&there.value);
         let there = there.as_ref().and_then(Stream::new).map(Stream::parts).unwrap_or_default();
@@ -98,7 +99,7 @@ async fn stream(target: &Target, key: &Bytes, parts: &[Bytes], expires: Option<I
 }
 
 fn pairs(parts: &[Bytes]) -> BTreeMap<&Bytes, Bytes> {
-    parts.chunks_exact(2).map(|pair| (&pair[0], pair[1].clone())).collect()
+    parts.as_chunks::<2>().0.iter().map(|pair| (&pair[0], pair[1].clone())).collect()
 }
 
 /// Encodes a score as the mesh stores it.

@@ -64,7 +64,7 @@ impl Tree {
 
     /// Looks up a field in an array of alternating names and values.
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
-        let mut pairs = self.branch().chunks_exact(2);
+        let mut pairs = self.branch().as_chunks::<2>().0.iter();
         pairs.find(|pair| pair[0].text().is_some_and(|text| **text == *name.as_bytes())).map(|pair| &pair[1])
     }
 }

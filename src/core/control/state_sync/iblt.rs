@@ -37,7 +37,7 @@ pub fn missing(hashes: &[u64], theirs: &ItemSet) -> Result<BTreeSet<u64>, usize>
     match theirs {
         ItemSet::List(listed) => Ok(beyond(hashes, listed)),
         ItemSet::Iblt(bytes) => {
-            let mut cells: Vec<Cell> = bytes.chunks_exact(CELL_BYTES).filter_map(Cell::read).collect();
+            let mut cells: Vec<Cell> = bytes.as_chunks::<CELL_BYTES>().0.iter().filter_map(Cell::read).collect();
             let width = cells.len() / ROWS;
             if width == 0 {
                 return Err(0);
@@ -62,7 +62,7 @@ struct Cell {
 }
 
 impl Cell {
-    fn read(bytes: &[u8]) -> Option<Self> {
+    fn read(bytes: &[u8; CELL_BYTES]) -> Option<Self> {
         Some(Self {
             hash: u64::from_be_bytes(*bytes.first_chunk()?),
             checksum: u32::from_be_bytes(*bytes.last_chunk()?),

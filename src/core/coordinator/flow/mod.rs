@@ -42,7 +42,7 @@ const LINKS_BEHIND: &str =
 fn copy_targets(cx: &Context, subject: &RequestKey, bytes: usize) -> Targets {
     let (owners, others) = cx.view.owners(subject.partition, subject.copies);
     let members = owners.iter().chain(others.iter().filter(|member| !owners.contains(member)));
-    let peers: SmallVec<_> =
+    let peers: SmallVec<_, _> =
         members.filter(|member| cx.reachable(**member)).map(|it| cx.shard_of(*it, subject.partition)).collect();
     let needed = usize::from(subject.write).saturating_sub(1);
     let spare = if cx.view.other_layout.is_none() { peers.len().saturating_sub(needed) } else { 0 };
@@ -59,14 +59,14 @@ fn laggards<'a>(cx: &'a Context, targets: &'a Targets) -> impl Iterator<Item = P
 }
 
 /// The targets whose windows a write must find open.
-fn awaited(cx: &Context, targets: &Targets) -> SmallVec<[NodeId; COPIES_MAX]> {
-    let mut nodes: SmallVec<_> = targets.peers.iter().map(|peer| peer.node).collect();
+fn awaited(cx: &Context, targets: &Targets) -> SmallVec<NodeId, COPIES_MAX> {
+    let mut nodes: SmallVec<_, _> = targets.peers.iter().map(|peer| peer.node).collect();
     laggards(cx, targets).for_each(|laggard| nodes.retain(|node| *node != laggard.node));
     nodes
 }
 
 /// The owners that get a hint in place of a copy of `bytes`, because they lag and their windows are full.
-pub(super) fn skipped_owners(cx: &Context, subject: &RequestKey, bytes: usize) -> SmallVec<[u16; COPIES_MAX]> {
+pub(super) fn skipped_owners(cx: &Context, subject: &RequestKey, bytes: usize) -> SmallVec<u16, COPIES_MAX> {
     let targets = copy_targets(cx, subject, bytes);
     let full = laggards(cx, &targets).filter(|peer| cx.windows.is_full(peer.node, targets.kind));
     full.filter_map(|peer| cx.member_of(peer.node)).collect()

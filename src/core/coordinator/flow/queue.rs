@@ -23,7 +23,7 @@ const BLOCKED_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct Targets {
     pub(super) kind: WindowKind,
-    pub(super) peers: SmallVec<[PeerShard; COPIES_MAX / 2]>,
+    pub(super) peers: SmallVec<PeerShard, { COPIES_MAX / 2 }>,
     /// W can be had without so many of the peers.
     pub(super) spare: usize,
 }
@@ -50,7 +50,7 @@ type Rank = (WindowKind, bool, u64);
 pub(super) struct Search {
     after: Rank,
     blocked: usize,
-    claimed: SmallVec<[NodeId; COPIES_MAX]>,
+    claimed: SmallVec<NodeId, COPIES_MAX>,
 }
 
 impl Search {
@@ -120,7 +120,7 @@ impl SendQueue {
     pub(super) fn take_ready(
         &mut self,
         search: &mut Search,
-        awaited: impl Fn(&Targets) -> SmallVec<[NodeId; COPIES_MAX]>,
+        awaited: impl Fn(&Targets) -> SmallVec<NodeId, COPIES_MAX>,
         is_open: impl Fn(NodeId, WindowKind) -> bool,
     ) -> Option<QueuedWrite> {
         let (kind, mut ready) = (search.after.0, None);

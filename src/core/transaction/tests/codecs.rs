@@ -182,7 +182,7 @@ fn a_truncated_log_gives_only_its_whole_writes() {
 }
 
 fn delta(start: Start, changes: &[(&'static [u8], Option<&'static [u8]>)]) -> Mutation<'static> {
-    let (expires_at, changes) = (Some(Wall(1)).filter(|_| start != Start::Create), changes.to_vec());
+    let (expires_at, changes) = ((start != Start::Create).then_some(Wall(1)), changes.to_vec());
     let written = changes.iter().filter(|(_, value)| value.is_some() && start == Start::Replace);
     let field_expiries = written.map(|(name, _)| (*name, Wall(7))).collect();
     let delta = Delta {

@@ -32,7 +32,8 @@ impl SnapshotId {
     pub fn of(bytes: &[u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
         let (reader, version) = (rest.u64()?, Version { hlc: Hlc(rest.u64()?), actor: ActorId(rest.u64()?) });
-        Some(Self { reader, version, wall: Wall(rest.u64()?) }).filter(|_| rest.0.is_empty())
+        let wall = Wall(rest.u64()?);
+        rest.0.is_empty().then_some(Self { reader, version, wall })
     }
 }
 

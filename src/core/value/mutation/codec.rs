@@ -177,7 +177,7 @@ impl<'a> MutationOp<'a> {
             }
             7 => {
                 let has = rest.u8()? == 1;
-                let (name, before) = (rest.bytes()?, Some(rest.bytes()?).filter(|_| has));
+                let (name, before) = (rest.bytes()?, has.then_some(rest.bytes()?));
                 MutationOp::Swap { name, before, after: rest.bytes()? }
             }
             8 => MutationOp::RemoveScores { least: f64::from_bits(rest.u64()?), most: f64::from_bits(rest.u64()?) },
@@ -237,7 +237,7 @@ impl<'a> Mutation<'a> {
         let kind = Kind::of(rest.u8()?)?;
         let condition = if rest.0.first() == Some(&IF_VERSION) {
             let (_, has) = (rest.u8()?, rest.u8()? == 1);
-            Some(Some(rest.version()?).filter(|_| has))
+            Some(has.then_some(rest.version()?))
         } else {
             None
         };
@@ -334,13 +334,13 @@ impl MutationResult {
                 let mut values = Vec::new();
                 while !rest.0.is_empty() {
                     let is_there = rest.u8()? == 1;
-                    values.push(Some(rest.bytes()?.to_vec()).filter(|_| is_there));
+                    values.push(is_there.then_some(rest.bytes()?.to_vec()));
                 }
                 Self::Values(values)
             }
             9 => {
                 let is_there = rest.u8()? == 1;
-                Self::Count(Some(rest.u64()?).filter(|_| is_there))
+                Self::Count(is_there.then_some(rest.u64()?))
             }
             10 => Self::OtherVersion,
             14 => {
@@ -353,7 +353,7 @@ impl MutationResult {
             11 => {
                 let has_group = rest.u8()? == 1;
                 let (last, length) = (StreamId::of(rest.take(16)?)?, rest.u64()?);
-                Self::Stream(State { last, length, waiting: Some(rest.u64()?).filter(|_| has_group) })
+                Self::Stream(State { last, length, waiting: has_group.then_some(rest.u64()?) })
             }
             12 => Self::Refused(Refusal::of(rest.u8()?)?),
             13 => {

@@ -45,7 +45,7 @@ impl<'a> CarriedVote<'a> {
     /// The voting member, and the version that it holds, if any. `None` if it voted under another layout.
     pub fn under(self, layout: LayoutName) -> Option<(u16, Option<Version>)> {
         let version = Version { hlc: Hlc(self.number(10)), actor: ActorId(self.number(18)) };
-        let held = Some(version).filter(|_| self.member() & NOTHING == 0);
+        let held = (self.member() & NOTHING == 0).then_some(version);
         (self.number(0) == layout.hash).then_some((self.member() & !NOTHING, held))
     }
 

@@ -97,11 +97,11 @@ fn idle_of(argument: &[u8], command: &str) -> Result<u64, Reply> {
 
 /// Converts alternating IDs and field lists into entries, or into IDs only.
 fn entry_replies(values: &[Option<Vec<u8>>], ids_only: bool) -> Vec<Reply> {
-    let one = |pair: &[Option<Vec<u8>>]| {
-        let id = pair[0].as_deref().unwrap_or_default();
-        if ids_only { id_of(StreamId::of(id).unwrap_or_default()) } else { entry(id, pair[1].as_deref()) }
+    let one = |[id, fields]: &[Option<Vec<u8>>; 2]| {
+        let id = id.as_deref().unwrap_or_default();
+        if ids_only { id_of(StreamId::of(id).unwrap_or_default()) } else { entry(id, fields.as_deref()) }
     };
-    values.chunks_exact(2).map(one).collect()
+    values.as_chunks::<2>().0.iter().map(one).collect()
 }
 
 async fn claimed(
@@ -180,9 +180,9 @@ async fn xautoclaim(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Rep
     let values = claimed(ctx, key, group, claim).await?;
     let (next, rest) = values.split_first().ok_or_else(|| unexpected_reply(&MutationResult::Values(Vec::new())))?;
     let next = next.as_deref().and_then(StreamId::of).unwrap_or_default();
-    let (deleted, there): (Vec<_>, Vec<_>) = rest.chunks_exact(2).partition(|pair| pair[1].is_none());
-    let list = |pairs: Vec<&[Option<Vec<u8>>]>, ids_only| {
-        Reply::Array(pairs.iter().flat_map(|it| entry_replies(it, ids_only)).collect())
+    let (deleted, there): (Vec<_>, Vec<_>) = rest.as_chunks::<2>().0.iter().partition(|pair| pair[1].is_none());
+    let list = |pairs: Vec<&[Option<Vec<u8>>; 2]>, ids_only| {
+        Reply::Array(pairs.iter().flat_map(|it| entry_replies(*it, ids_only)).collect())
     };
     Ok(Reply::Array(vec![id_of(next), list(there, ids_only), list(deleted, true)]))
 }

@@ -197,7 +197,7 @@ impl LimitedTrim {
                     MutationResult::Taken(parts) => parts,
                     other => return Err(unexpected_reply(&other)),
                 };
-                let last = parts.chunks_exact(2).next_back().filter(|_| parts.len() as u64 / 2 == self.limit);
+                let last = parts.as_chunks::<2>().0.iter().next_back().filter(|_| parts.len() as u64 / 2 == self.limit);
                 Trim::Below(last.and_then(|pair| StreamId::of(&pair[0])?.next()).map_or(least, |next| next.min(least)))
             }
             trim => trim,

@@ -230,7 +230,7 @@ impl<'a> StreamRead<'a> {
                     }
                     other => return Err(unexpected_reply(&other)),
                 };
-                let pairs = given.chunks_exact(2);
+                let pairs = given.as_chunks::<2>().0.iter();
                 pairs.map(|pair| entry(pair[0].as_deref().unwrap_or_default(), pair[1].as_deref())).collect()
             }
             // `begin` has resolved these to IDs.

@@ -132,12 +132,12 @@ async fn mset(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         return Err(errors::arity("mset"));
     }
     // Nothing is written if a key is empty or too long.
-    for pair in arguments.chunks_exact(2) {
+    for pair in arguments.as_chunks::<2>().0 {
         ctx.namespace.check_key(&pair[0]).map_err(|error| errors::from_mesh(&error))?;
     }
     // If a key is named twice, its last value wins.
     let mut last = std::collections::BTreeMap::new();
-    for pair in arguments.chunks_exact(2) {
+    for pair in arguments.as_chunks::<2>().0 {
         last.insert(&pair[0], Some(&pair[1]));
         ctx.account.tick().await;
     }

@@ -52,7 +52,7 @@ pub(super) async fn read(feed: &Feed, replies: &mut Replies, selected: &Cell<u32
     let Reply::Text(name) = replies.next(KEY_BYTES_MAX).await? else { return Err(malformed("PSYNC").into()) };
     let (name, mut words, mut has_long_key) = (name.to_ascii_uppercase(), Vec::new(), false);
     let mut cause = if matches!(&name[..], b"DEL" | b"UNLINK" | b"HDEL") { Cause::Removal } else { Cause::Client };
-    let (mut follows_store, mut arguments, mut bytes) = (false, Some(Vec::new()).filter(|_| name != b"SET"), 0);
+    let (mut follows_store, mut arguments, mut bytes) = (false, (name != b"SET").then_some(Vec::new()), 0);
     for index in 0..length - 1 {
         let is_wanted = matters(&name, index, follows_store);
         let most = if is_wanted || arguments.is_none() { KEY_BYTES_MAX } else { ARGUMENTS_BYTES_MAX };

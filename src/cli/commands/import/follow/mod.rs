@@ -88,7 +88,7 @@ pub(super) async fn run(
     report::left(&survey.left).iter().for_each(|text| output.say(format!("warning: not copied: {text}")));
     let dialer = &dialer.reconnecting();
     let failovers = Failovers::new((dialer, &address.endpoint), sentinel.as_ref(), args.follow.pause.is_some(), output);
-    let failovers = Some(&failovers).filter(|_| !survey.is_cluster);
+    let failovers = (!survey.is_cluster).then_some(&failovers);
     if let Some(failovers) = failovers {
         failovers.check().await?;
     }

@@ -373,7 +373,7 @@ impl Source {
         let (replies, most) = (self.short_replies(&pipeline).await?, self.value_max);
         // A server may lack `MEMORY USAGE`. The read of the value handles the other reasons for a refusal.
         let number = |reply: &Reply| if let Reply::Number(it) = reply { usize::try_from(*it).ok() } else { None };
-        for ((key, kind), sizes) in keys.into_iter().zip(replies.chunks_exact(2)) {
+        for ((key, kind), sizes) in keys.into_iter().zip(replies.as_chunks::<2>().0.iter()) {
             let (length, memory) = (number(&sizes[0]), number(&sizes[1]));
             let bytes = if kind.is_string() { length.or(memory) } else { memory };
             let is_large = match (length.unwrap_or(0), bytes) {

@@ -30,7 +30,7 @@ fn assert_empty(queue: &WaitQueue) {
 fn each_reason_of_a_key_keeps_its_own_order_and_memory() {
     let mut queue = WaitQueue::default();
     for (number, place) in (0..).zip([LOCKED, COLD, PULLED, COLD, LOCKED, LOCKED]) {
-        queue.push(place, waiter(number, Some(40).filter(|_| place != PULLED)));
+        queue.push(place, waiter(number, (place != PULLED).then_some(40)));
     }
     assert_eq!(queue.for_locks(), Usage { count: 3, bytes: 3 * (WAITER_BYTES + 1) });
     assert_eq!((queue.for_loads().count, queue.for_pulls().count, queue.frame_bytes()), (2, 1, 6));

@@ -19,7 +19,7 @@ impl Start {
     /// Takes a page. The first one has the stream's summary and its first entry.
     pub(super) fn add(&mut self, parts: &[Bytes]) {
         if self.0.is_none() {
-            let ids = parts.chunks_exact(2).filter_map(|pair| match Part::of(&pair[0], &pair[1])? {
+            let ids = parts.as_chunks::<2>().0.iter().filter_map(|pair| match Part::of(&pair[0], &pair[1])? {
                 Part::Summary(summary) => Some(summary.last.next().unwrap_or(StreamId::MAX)),
                 Part::Entry(id, _) => Some(id),
                 _ => None,
