@@ -20,7 +20,7 @@ use std::{
     ops::{Deref, DerefMut},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -36,6 +36,10 @@ const SPIN: Duration = Duration::from_micros(20);
 const PAUSE_MAX: u32 = 16;
 /// After a caller has timed out, the shard counts as busy for this long. Callers then send requests without waiting.
 const SKIP_WAIT_FOR: Duration = Duration::from_millis(5);
+/// The lock is not fair. After the shard's thread has waited this long, callers that write leave the lock to it.
+const STARVED_AFTER: Duration = Duration::from_micros(500);
+
+type ThreadGuard = ArcRwLockWriteGuard<RawRwLock, Option<LockedShard>>;
 
 /// The data behind the lock.
 pub(crate) struct LockedShard {
@@ -50,6 +54,8 @@ pub(crate) struct ShardLock {
     shard: Arc<RwLock<Option<LockedShard>>>,
     /// Callers do not wait for the lock before this `Mono`.
     skip_wait_until: Arc<AtomicU64>,
+    /// The shard's thread has waited for `STARVED_AFTER`.
+    is_starved: Arc<AtomicBool>,
     /// See `Shard::largest_value`.
     largest_value: Arc<OnceLock<Arc<AtomicU32>>>,
     clock: Arc<ShardClock>,
@@ -76,6 +82,9 @@ impl ShardLock {
     /// Runs `work` on this thread with exclusive access; `None` if the shard is busy.
     #[inline]
     pub(crate) fn try_with<T>(&self, shared: &Shared, work: impl FnOnce(&mut LockedShard) -> Option<T>) -> Option<T> {
+        if self.is_starved() {
+            return None;
+        }
         // `try_write` fails while others read. `try_write_for` keeps new readers out, so it succeeds soon.
         let again = || {
             // This test only reads the lock, so it does not slow the holder.
@@ -146,6 +155,23 @@ impl ShardLock {
         locked
     }
 
+    /// Whether the shard's thread has waited so long that callers leave the lock to it.
+    #[inline]
+    pub(crate) fn is_starved(&self) -> bool {
+        self.is_starved.load(Ordering::Relaxed)
+    }
+
+    /// Takes the lock for the shard's thread.
+    #[inline]
+    fn take(&self) -> ThreadGuard {
+        self.shard.try_write_arc_for(STARVED_AFTER).unwrap_or_else(|| {
+            self.is_starved.store(true, Ordering::Relaxed);
+            let guard = self.shard.write_arc();
+            self.is_starved.store(false, Ordering::Relaxed);
+            guard
+        })
+    }
+
     /// Frees the shard after its thread has ended. After a panic the lock may stay held permanently.
     pub(crate) fn close(&self) {
         if let Some(mut shard) = self.shard.try_write_for(CLOSE_WITHIN) {
@@ -180,7 +206,7 @@ impl Drop for StopOnPanic<'_> {
 /// The worker's handle on its shard. It takes the lock when a batch begins, and releases it when the batch ends.
 pub(crate) struct ShardGuard {
     lock: ShardLock,
-    guard: Option<ArcRwLockWriteGuard<RawRwLock, Option<LockedShard>>>,
+    guard: Option<ThreadGuard>,
 }
 
 impl ShardGuard {
@@ -196,7 +222,7 @@ impl ShardGuard {
     #[inline]
     pub(crate) fn take(&mut self) {
         if self.guard.is_none() {
-            self.guard = Some(self.lock.shard.write_arc());
+            self.guard = Some(self.lock.take());
         }
     }
 

@@ -77,6 +77,27 @@ async fn a_shard_at_work_is_asked_by_a_request() {
 }
 
 #[tokio::test]
+async fn a_caller_that_keeps_the_shards_thread_waiting_leaves_the_lock_to_it() {
+    let mint = Mint::new();
+    let (node, ..) = node_with_a_value(&mint).await;
+    let (lock, begun) = (&node.shared.shards[0], Instant::now());
+    // Each call holds the lock until the thread wants it for a tick. It returns whether the thread had waited already.
+    let hold = |_: &mut _| {
+        let was_starved = lock.is_starved();
+        while !lock.is_starved() {
+            assert!(begun.elapsed() < LIMIT, "the thread says that it waits");
+            std::thread::yield_now();
+        }
+        Some(was_starved)
+    };
+    let calls = std::iter::repeat_with(|| lock.try_with(&node.shared, hold)).take_while(|_| begun.elapsed() < LIMIT);
+    let overtook = Vec::from_iter(calls.flatten().take(12));
+    // The system may pause a caller between its look at the flag and its turn.
+    assert!(overtook.len() == 12 && overtook.iter().filter(|it| **it).count() < 6, "{overtook:?}");
+    within("stop", node.stop()).await.unwrap();
+}
+
+#[tokio::test]
 async fn callers_read_at_the_same_time_and_their_hits_are_counted() {
     let mint = Mint::new();
     let (node, link, place) = node_with_a_value(&mint).await;
