@@ -22,8 +22,9 @@ pub(crate) type SetLevel = Box<dyn Fn(&str) -> Result<(), Failure>>;
 fn filter(level: &str) -> Result<EnvFilter, Failure> {
     let wrong = |error: String| Failure::usage(format!("log.level = {level:?}: {error}"));
     let level = parse_level(level).map_err(wrong)?;
-    // The storage engine logs each of its steps. A later directive in `level` overrides this default.
-    EnvFilter::try_new(format!("fjall=warn,lsm_tree=warn,{level}"))
+    // The storage engine logs each of its steps. Its trees warn at each start that the cache is too small for filters,
+    // which the store does not use. A later directive in `level` overrides these defaults.
+    EnvFilter::try_new(format!("fjall=warn,lsm_tree=warn,lsm_tree::tree=error,{level}"))
         .map_err(|error| wrong(error.to_string()).next("take error, warn, info, debug or trace"))
 }
 

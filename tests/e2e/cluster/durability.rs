@@ -204,6 +204,8 @@ fn a_clean_stop_of_all_keeps_everything_too() {
     (0..3).for_each(|number| mesh.launch(number));
     mesh.settle();
     ledger.check(&mesh, &[0, 1, 2]);
+    let said = mesh.nodes[0].said();
+    assert!(!said.contains("lsm_tree") && !said.contains("fjall"), "a healthy store logs nothing: {said}");
 }
 
 #[test]
