@@ -7,6 +7,7 @@ use crate::replica::NamespaceRules;
 use crate::scratch::Scratch;
 use crate::storage::NamespaceSlot;
 use crate::time::Mono;
+use crate::transaction::step;
 use crate::value::mutation::is_query;
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Request, Status, Ttl};
 use crate::wire::peer::KeyRef;
@@ -94,9 +95,11 @@ impl ConditionalWrite {
         Self { change, condition, careful: false, left_to: None, met_lock: false, is_provisional: false }
     }
 
-    /// Whether it is an `if_absent` or `if_version` write. Only one of those may win.
+    /// Whether it is an `if_absent` or `if_version` write, or commits a transaction that has read its one key. Only one
+    /// of those may win.
     pub(super) fn has_condition(&self) -> bool {
         self.condition != Condition::Always
+            || matches!(&self.change, ConditionalOp::Step { step, .. } if step::has_condition(step))
     }
 }
 
@@ -120,7 +123,7 @@ impl ConditionalOp {
     pub(super) fn mutates(&self) -> bool {
         match self {
             Self::Mutate { mutation, .. } => !is_query(mutation),
-            Self::Step { step, .. } => crate::transaction::step::may_mutate(step),
+            Self::Step { step, .. } => step::may_mutate(step),
             Self::Put { .. } | Self::Delete | Self::Touch { .. } => false,
         }
     }

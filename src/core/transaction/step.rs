@@ -184,6 +184,11 @@ pub(crate) fn may_mutate(step: &[u8]) -> bool {
     }
 }
 
+/// Whether an encoded step writes without a lock, on the condition that the key is unchanged.
+pub(crate) fn has_condition(step: &[u8]) -> bool {
+    !is_repeatable(step) && matches!(Step::decode(step), Some(Step::Apply { base: Some(_), .. }))
+}
+
 /// Whether an encoded step requests a lock.
 pub fn is_lock(step: &[u8]) -> bool {
     step.first() == Some(&LOCK)
