@@ -155,11 +155,6 @@ impl Peers {
         self.peers.get(usize::from(member)).is_some_and(|peer| peer.probe_at.is_none())
     }
 
-    /// Whether `member` has ever answered this shard.
-    pub(crate) fn was_heard(&self, member: u16) -> bool {
-        self.peers.get(usize::from(member)).is_some_and(|peer| peer.last_contact != Mono::default())
-    }
-
     /// Whether a request that no other node can serve may follow the probe of an open breaker.
     pub(crate) fn may_follow(&self, member: u16, now: Mono) -> bool {
         let peer = self.peers.get(usize::from(member));

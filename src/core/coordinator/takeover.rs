@@ -8,7 +8,7 @@
 //! - A read that meets the announcement yields, unless its answer still arrives in time.
 //! - A write that meets the announcement so late has an unknown outcome.
 //!
-//! An announcement needs a link, so a new node takes over from no owner that it has never heard.
+//! An announcement needs a link, so a new node takes over from no live owner.
 
 use super::Coordinator;
 use super::in_flight::Operation;
@@ -45,18 +45,17 @@ impl Coordinator {
         now.since(started) >= HEARD_WITHIN && self.requests.was_late_since(started, now)
     }
 
-    /// The owner that decides instead of this new node, if a live owner has not answered it since its start. That one
-    /// may still decide on the key, and know nothing of this node.
+    /// The owner that decides instead of this new node, if a live owner has not voted. The key's shard there may still
+    /// lack its link to this node, even if other shards have one. It would then take over from this node, too.
     pub(super) fn better_linked(&self, cx: &Context, votes: &ReadQuorum) -> Option<NodeId> {
         let (targets, me) = (&votes.targets, cx.routes.me());
         let others = || (0..targets.owners()).filter(|at| Some(targets.member(*at)) != me);
-        let is_unmet = |at| is_up(&cx.view, targets.member(at)) && !cx.peers.was_heard(targets.member(at));
-        if !self.is_new(cx) || !others().any(is_unmet) {
-            return None;
-        }
         let has_voted = |at: &usize| {
             matches!(targets.answer(*at), ReadResponse::Holds(..) | ReadResponse::Cold(..) | ReadResponse::Absent(..))
         };
+        if !self.is_new(cx) || !others().any(|at| is_up(&cx.view, targets.member(at)) && !has_voted(&at)) {
+            return None;
+        }
         others().find(has_voted).map(|at| cx.view.members[usize::from(targets.member(at))].node)
     }
 

@@ -299,11 +299,17 @@ impl Coordinator {
         if has_old_votes {
             return self.restart(cx, &task, conditional.op(), None, votes.need(), out);
         }
+        // In a new mesh no owner is better linked, so the last hop decides. A request that has met a lock is refused.
+        if (conditional.has_condition() || conditional.is_lock())
+            && !conditional.met_lock
+            && origin.may_be_forwarded()
+            && let Some(decider) = self.better_linked(cx, &votes)
+        {
+            return self.begin_again(cx, &task, &conditional, Some(decider), votes.need(), out);
+        }
         if conditional.has_condition() {
-            // In a new mesh no owner is better linked, so the last hop decides.
-            let decider = self.better_linked(cx, &votes).filter(|_| origin.may_be_forwarded());
-            if decider.is_some() || self.was_paused_since(started, cx.now.mono) {
-                return self.begin_again(cx, &task, &conditional, decider, votes.need(), out);
+            if self.was_paused_since(started, cx.now.mono) {
+                return self.begin_again(cx, &task, &conditional, None, votes.need(), out);
             }
             task.subject.condition_read_ms = Some(cx.now.mono.since(started).as_millis().try_into().unwrap_or(u8::MAX));
         }
