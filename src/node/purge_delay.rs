@@ -1,6 +1,6 @@
 //! Sets how long mimalloc keeps freed pages before it returns them to the system.
 //!
-//! The longest delay is a second. What the shards and the store free in that time stays resident, and that follows the write
+//! It is a second at most. What the shards and the store free in that time stays resident, and that follows the write
 //! rate, while the process's allowance beside `memory.limit` follows the limit. So the delay follows the limit too. A
 //! shorter delay costs page faults, so a node of 1000 MiB or more keeps that second.
 
