@@ -1,4 +1,4 @@
-//! Edits whose deciding owner is behind a slow link that loses packets.
+//! Redis commands that change a key survive a short outage of a slow link to its coordinator.
 
 use crate::redis::leases::stat;
 use crate::support::{
