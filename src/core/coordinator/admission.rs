@@ -388,7 +388,7 @@ pub(super) fn validate(
         ));
     }
     let ring = cx.view.ring.as_deref().ok_or_else(no_layout)?;
-    let QuorumSpec { read, write, copies, strict, degraded } =
+    let QuorumSpec { read, read_asked, write, copies, strict, degraded } =
         QuorumSpec::new(rules, request.consistency, ring.width())?;
     if strict && !cx.view.agreed {
         return Err(refused(
@@ -406,6 +406,7 @@ pub(super) fn validate(
         partition: hash.partition(ring.partitions()),
         key: KeyBytes::from(request.key),
         copies,
+        read_asked,
         write: 0,
         write_asked: write,
         write_least: if strict { rules.w } else { 0 },

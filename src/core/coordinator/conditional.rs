@@ -312,11 +312,10 @@ impl Coordinator {
         task: &Task,
         conditional: &ConditionalWrite,
         decider: Option<NodeId>,
-        read: u8,
         out: &mut dyn ShardOutbox,
     ) {
         conditional.give_up_lock(cx, &task.subject, out);
-        self.restart(cx, task, conditional.op(), decider, read, out);
+        self.restart(cx, task, conditional.op(), decider, out);
     }
 
     /// Leaves this write to `holder`, which decides on the key first, or has more of its large collection. An effect
@@ -327,23 +326,21 @@ impl Coordinator {
         task: &Task,
         conditional: &ConditionalWrite,
         holder: NodeId,
-        read: u8,
         out: &mut dyn ShardOutbox,
     ) {
         if !conditional.is_effect() || conditional.met_lock {
             conditional.give_up_lock(cx, &task.subject, out);
         }
-        self.restart(cx, task, conditional.op(), Some(holder), read, out);
+        self.restart(cx, task, conditional.op(), Some(holder), out);
     }
 
-    /// Starts a request again, at `decider` if it can be forwarded. `read` is R.
+    /// Starts a request again, at `decider` if it can be forwarded.
     pub(super) fn restart(
         &mut self,
         cx: &mut Context,
         Task { origin, subject, deadline }: &Task,
         op: Op<'_>,
         decider: Option<NodeId>,
-        read: u8,
         out: &mut dyn ShardOutbox,
     ) {
         let origin = *origin;
@@ -353,7 +350,7 @@ impl Coordinator {
         // A value may need more time to move.
         let may_take_long = matches!(op, Op::Get) || op.payload_bytes() >= METERED_BYTES_MIN;
         let deadline_ms = cx.millis_until(if may_take_long { subject.limit } else { *deadline });
-        let request = Request { deadline_ms, ..subject.request(op, read) };
+        let request = Request { deadline_ms, ..subject.request(op) };
         let begun = self.route(cx, origin, &Classified::new(&request, subject.hash), decider, out);
         on_begun(cx, origin, begun, out);
     }

@@ -106,7 +106,7 @@ impl DirectRead {
         let (Some(member), Some(ring)) = (self.pending[place], &cx.view.ring) else { return };
         let (subject, op) = (&self.task.subject, Op::Vote { layout: ring.name(), digest: place == 1 });
         let (deadline_ms, sent) = (cx.millis_until(self.task.deadline), cx.now.mono.millis());
-        let mut request = Request { deadline_ms, sent, ..subject.request(op, QUORUM) };
+        let mut request = Request { deadline_ms, sent, ..subject.request(op) };
         if self.asks_holder {
             (request.op, request.consistency) = (Op::Get, Consistency::default());
         }
@@ -280,6 +280,6 @@ impl Coordinator {
         let responsive =
             chosen.or_else(|| voter(cx, &direct.task.subject, 0, [None; 2])).filter(|_| direct.query.is_none());
         let to = responsive.map(|member| cx.view.members[usize::from(member)].node);
-        self.restart(cx, &direct.task, op, to, QUORUM, out);
+        self.restart(cx, &direct.task, op, to, out);
     }
 }

@@ -376,6 +376,7 @@ mod tests {
             partition: PartitionId(0),
             key: KeyBytes::from(&vec![0; usize::try_from(key_bytes).unwrap()][..]),
             copies: 1,
+            read_asked: 1,
             write: 1,
             write_asked: 1,
             write_least: 0,

@@ -33,6 +33,8 @@ pub(super) struct RequestKey {
     pub(super) key: KeyBytes,
     /// N, clamped to the layout.
     pub(super) copies: u8,
+    /// R as requested. The request may restart in a layout that has more owners.
+    pub(super) read_asked: u8,
     /// W, clamped.
     pub(super) write: u8,
     /// W as requested. The other active layout may have more owners.
@@ -58,11 +60,12 @@ impl RequestKey {
         KeyRef { namespace: self.namespace, hash: self.hash, key: &self.key }
     }
 
-    /// A request for this key with the same quorums and options, and without a deadline. `read` is R.
+    /// A request for this key with the same quorums and options, and without a deadline.
     #[inline]
-    pub(super) fn request<'a>(&'a self, op: Op<'a>, read: u8) -> Request<'a> {
+    pub(super) fn request<'a>(&'a self, op: Op<'a>) -> Request<'a> {
         let mode = Some(if self.strict { Mode::Strict } else { Mode::Sloppy });
-        let consistency = Consistency { read: Quorum::Exactly(read), write: Quorum::Exactly(self.write_asked), mode };
+        let (read, write) = (Quorum::Exactly(self.read_asked), Quorum::Exactly(self.write_asked));
+        let consistency = Consistency { read, write, mode };
         let (namespace, key, options) = (self.namespace, &*self.key, self.options);
         Request { id: 0, deadline_ms: 0, sent: 0, consistency, namespace, key, op, vote: None, options }
     }
@@ -178,6 +181,8 @@ fn too_many_votes(count: u8, n: u8) -> Refused {
 pub(super) struct QuorumSpec {
     /// R, clamped to the layout.
     pub(super) read: u8,
+    /// R as requested.
+    pub(super) read_asked: u8,
     /// W as requested.
     pub(super) write: u8,
     /// N, clamped to the layout.
@@ -195,6 +200,7 @@ impl QuorumSpec {
         let copies = rules.n.min(u8::try_from(owners).expect("at most COPIES_MAX owners"));
         Ok(Self {
             read: read.min(copies),
+            read_asked: read,
             write,
             copies,
             strict: consistency.mode.unwrap_or(rules.mode) == Mode::Strict,

@@ -232,7 +232,7 @@ impl Coordinator {
                 if let Some(yielding) = read.conditional.as_ref().filter(may_yield)
                     && cx.now.mono < read.task.deadline
                 {
-                    return self.begin_again(cx, &read.task, yielding, yielding.left_to, read.votes.need(), out);
+                    return self.begin_again(cx, &read.task, yielding, yielding.left_to, out);
                 }
                 if !read.conditional.as_ref().is_some_and(|it| reject_locked(cx, origin, subject, it, out)) {
                     let status = Status::Unavailable { need: read.votes.need(), have };
@@ -267,8 +267,8 @@ impl Coordinator {
         if let Some(large) = large.filter(|large| !catch_up(cx, subject, large)) {
             let holder = holder_ahead(cx, subject, &votes, &large).filter(|_| origin.may_be_forwarded());
             return match (holder, &conditional) {
-                (Some(to), Some(conditional)) => self.leave_to_holder(cx, &task, conditional, to, votes.need(), out),
-                (Some(_), None) => self.restart(cx, &task, Op::Get, holder, votes.need(), out),
+                (Some(to), Some(conditional)) => self.leave_to_holder(cx, &task, conditional, to, out),
+                (Some(_), None) => self.restart(cx, &task, Op::Get, holder, out),
                 (None, _) => {
                     conditional.iter().for_each(|conditional| conditional.release_until_retry(cx, subject, out));
                     on_begun(cx, origin, Err(is_being_joined()), out);
@@ -291,13 +291,13 @@ impl Coordinator {
             return entry.iter().for_each(|entry| self.repair(cx, subject, &votes, entry, out));
         };
         if is_overtaken(cx, subject, &conditional.change) {
-            return self.begin_again(cx, &task, &conditional, conditional.left_to, votes.need(), out);
+            return self.begin_again(cx, &task, &conditional, conditional.left_to, out);
         }
         if let Some(decider) = conditional.left_to {
-            return self.leave_to_holder(cx, &task, &conditional, decider, votes.need(), out);
+            return self.leave_to_holder(cx, &task, &conditional, decider, out);
         }
         if has_old_votes {
-            return self.restart(cx, &task, conditional.op(), None, votes.need(), out);
+            return self.restart(cx, &task, conditional.op(), None, out);
         }
         // In a new mesh no owner is better linked, so the last hop decides. A request that has met a lock is refused.
         if (conditional.has_condition() || conditional.is_lock())
@@ -305,11 +305,11 @@ impl Coordinator {
             && origin.may_be_forwarded()
             && let Some(decider) = self.better_linked(cx, &votes)
         {
-            return self.begin_again(cx, &task, &conditional, Some(decider), votes.need(), out);
+            return self.begin_again(cx, &task, &conditional, Some(decider), out);
         }
         if conditional.has_condition() {
             if self.was_paused_since(started, cx.now.mono) {
-                return self.begin_again(cx, &task, &conditional, None, votes.need(), out);
+                return self.begin_again(cx, &task, &conditional, None, out);
             }
             task.subject.condition_read_ms = Some(cx.now.mono.since(started).as_millis().try_into().unwrap_or(u8::MAX));
         }
@@ -317,7 +317,7 @@ impl Coordinator {
         let since = written_since(cx, subject, votes.version_known_to(cx.routes.me()), entry, known);
         // A crash could take the only copy of that write, and with it the base of the effect. The next read follows it.
         if since.is_some() && conditional.is_lock() && !conditional.met_lock {
-            return self.restart(cx, &task, conditional.op(), None, votes.need(), out);
+            return self.restart(cx, &task, conditional.op(), None, out);
         }
         let since = since.as_ref().map(OwnedEntry::as_entry);
         let result =
