@@ -170,6 +170,24 @@ fn a_lock_outlives_its_deciding_owner() {
 }
 
 #[test]
+fn a_restarted_lock_request_needs_as_many_copies_as_before() {
+    let mut rig = rig();
+    let decider = rig.owners(&Call::get("k"))[0];
+    rig.set_fate(move |_, to, _| if to == decider { Fate::Hold } else { Fate::Deliver });
+    // With R = 1 a lock must cover all three copies.
+    let ticket = rig.ask(decider, &lock(HOLDER, false).strict().r(1));
+    // A write that passes the lock before its votes arrive restarts the request.
+    assert_written(&rig.call(decider, &Call::put("k", "1").w(1)));
+    rig.set_fate(|_, _, it| if matches!(it, PeerMessage::Lock { .. }) { Fate::Hold } else { Fate::Deliver });
+    rig.release();
+    rig.run_for(MILLI);
+    assert_eq!((rig.reply(ticket), rig.held()), (None, 2));
+    rig.release();
+    let grant = rig.wait(ticket);
+    assert_eq!((grant.status, grant.worth.acks), (Status::Ok, 3));
+}
+
+#[test]
 fn an_edit_does_not_pass_a_lock_that_its_deciding_owner_has_missed() {
     let mut rig = rig();
     assert_written(&rig.call(A, &Call::put("k", "1")));
