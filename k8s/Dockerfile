@@ -1,5 +1,5 @@
 # The image of one meshwork node. From the root of the repository:
-#   docker buildx build -f k8s/Dockerfile --build-arg BUILD_COMMIT=$(git rev-parse HEAD) -t REGISTRY/meshwork:0.1.4 .
+#   docker buildx build -f k8s/Dockerfile --build-arg BUILD_COMMIT=$(git rev-parse HEAD) -t REGISTRY/meshwork:0.2.0 .
 # With PGO=no the dependencies are a layer of their own (cargo-chef): a change of our code compiles our code only.
 FROM rust:1.100-slim-bookworm AS chef
 # Luau, which runs Redis scripts, is written in C++. Debian removes old versions, so the package is not pinned.

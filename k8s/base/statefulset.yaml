@@ -47,8 +47,8 @@ spec:
               app.kubernetes.io/name: meshwork
       containers:
         - name: meshwork
-          # `kustomize edit set image meshwork=REGISTRY/meshwork:0.1.4` in an overlay.
-          image: meshwork:0.1.4
+          # `kustomize edit set image meshwork=REGISTRY/meshwork:0.2.0` in an overlay.
+          image: meshwork:0.2.0
           args: ["serve", "--config", "/etc/meshwork/config/meshwork.toml"]
           env:
             - name: POD_IP
