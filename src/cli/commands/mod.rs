@@ -91,9 +91,9 @@ pub(crate) enum Command {
     /// Map the databases of Redis clients to namespaces
     #[command(subcommand)]
     Database(database::DatabaseCommand),
-    /// Copy the keys of a running Redis into a namespace
+    /// Copy the keys of a running Redis or of its files into the mesh
     Import(import::ImportArgs),
-    /// Copy the keys of a namespace into a running Redis
+    /// Copy the keys of the mesh into a running Redis
     Export(import::export::ExportArgs),
     /// Write all entries of a namespace to a file, without downtime
     Backup(backup::BackupArgs),

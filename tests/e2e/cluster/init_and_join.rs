@@ -313,9 +313,7 @@ fn a_reload_moves_the_issuer_and_import_names_a_durable_first_database() {
         let library = "FUNCTION LOAD `#!lua name=shop\nredis.register_function('one', function() return 1 end)`";
         let has_functions = crate::support::resp::Client::connect(redis.port).ask(library) == "shop";
         let import = format!("import redis://127.0.0.1:{}", redis.port);
-        assert!(first.run(&format!("{import} --all-databases -o json")).done().json()["namespace"] == "main");
-        first.run(&import).done().says(&["warning", "-n main"]);
-        assert!(!first.run(&format!("{import} -n default")).done().err.contains("warning"));
+        assert!(first.run(&format!("{import} -o json")).done().json()["namespace"] == "main");
         assert!(!has_functions || first.run("namespace show redis-functions -o json").done().json()["ack"] == "log");
     }
     let tokens = fs::read_to_string(second.file("tokens")).unwrap();

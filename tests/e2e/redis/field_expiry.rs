@@ -167,7 +167,7 @@ fn an_import_keeps_expiries(cluster: &Cluster) {
     let mut client = cluster.connect(0);
     client.expect(&[("HSET import:mixed a 1 b 2", ":2"), ("HEXPIRE import:mixed 1000 FIELDS 1 b", "[:1]")]);
     client.expect(&[("HSET import:plain a 1", ":1")]);
-    let url = format!("redis://127.0.0.1:{}", port(&cluster.mesh.nodes[1]));
+    let url = format!("redis://127.0.0.1:{}/0", port(&cluster.mesh.nodes[1]));
     let report = cluster.mesh.cli(&["import", &url, "-n", "db2", "--match", "import:*", "-o", "json"]).done().json();
     assert_eq!(report["copied"], 2, "{report}");
     client.expect(&[

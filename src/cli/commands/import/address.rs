@@ -10,7 +10,10 @@ use http::Uri;
 use percent_encoding::percent_decode_str;
 use std::{net::Ipv6Addr, path::PathBuf};
 
-const FORM: &str = "write redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DB, or rediss:// for TLS";
+const FORM: &str = "write redis://HOST:PORT or redis://HOST:PORT/DB, with rediss:// for TLS";
+/// The variables for the passwords. Unlike the URL, they do not show in the list of processes.
+const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
+const SENTINEL_PASSWORD_VARIABLE: &str = "REDIS_SENTINEL_PASSWORD";
 
 /// The place where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,15 +123,18 @@ impl Address {
         }
     }
 
-    /// Parses the URL of a command. `has_all`: it copies all databases.
-    pub(super) fn of_url(url: &str, has_all: bool, output: Output) -> Result<Self, Failure> {
+    /// Parses the URL of a command, and takes missing passwords from the environment.
+    pub(super) fn of_url(url: &str, output: Output) -> Result<Self, Failure> {
         let mut address: Self = url.parse().map_err(|why| Failure::usage(format!("the URL is invalid: {why}")))?;
-        if address.password.is_none() {
-            address.password = std::env::var("REDISCLI_AUTH").ok().filter(|password| !password.is_empty());
-        }
-        if let Some(database) = address.database.filter(|database| has_all && *database != 0) {
-            let what = format!("the URL names database {database}, but --all-databases copies all");
-            return Err(Failure::usage(what).next("remove one of them"));
+        for (password, variable) in
+            [(&mut address.password, PASSWORD_VARIABLE), (&mut address.sentinel_password, SENTINEL_PASSWORD_VARIABLE)]
+        {
+            match password {
+                None => *password = std::env::var(variable).ok().filter(|password| !password.is_empty()),
+                Some(_) => {
+                    output.say(format!("warning: the list of processes shows the URL's password; use {variable}"))
+                }
+            }
         }
         if !address.ignored.is_empty() {
             output.say(format!("ignoring these options of the URL: {}", address.ignored.join(", ")));

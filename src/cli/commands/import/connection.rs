@@ -107,6 +107,18 @@ impl Dialer {
         }
     }
 
+    /// As `connect`, in order to read keys.
+    pub(super) async fn connect_for_keys(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
+        let mut connection = self.connect(endpoint).await?;
+        connection.spare_idle_times().await?;
+        Ok(connection)
+    }
+
+    /// Whether a new connection would show a restart of this server.
+    pub(super) fn detects_restarts(&self, endpoint: &Endpoint) -> bool {
+        self.run_ids.lock().expect("a panic ends the process").contains_key(endpoint)
+    }
+
     /// Connects, and reads the `run_id` if the server shows it.
     async fn identify(&self, endpoint: &Endpoint) -> Result<(Connection, Option<String>), Failure> {
         let mut connection = self.connect_once(endpoint).await?;
@@ -124,9 +136,7 @@ impl Dialer {
                 return Ok(());
             }
         };
-        let what = format!("Redis at {endpoint} {event}, so the mesh may have writes that Redis has lost");
-        Err(Failure::new(Exit::Failed, what)
-            .next("first list them with --verify, and save them with `meshwork backup`"))
+        Err(restarted(endpoint, event))
     }
 
     async fn connect_once(&self, endpoint: &Endpoint) -> Result<Connection, Failure> {
@@ -193,6 +203,12 @@ impl Dialer {
 
 fn info_field(info: &Tree, name: &str) -> Option<String> {
     info.parsed::<String>()?.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::to_owned)
+}
+
+/// The failure after an `event` that shows, or may hide, a restart of the source.
+pub(super) fn restarted(endpoint: &Endpoint, event: &str) -> Failure {
+    let what = format!("Redis at {endpoint} {event}, so the mesh may have writes that Redis has lost");
+    Failure::new(Exit::Failed, what).next("first list them with --verify, and save them with `meshwork backup`")
 }
 
 fn unreachable(endpoint: &Endpoint, why: impl std::fmt::Display) -> Failure {
@@ -279,13 +295,21 @@ impl Connection {
         self.info("replication", "role").await
     }
 
+    /// Whether the server says that it is a node of a cluster.
+    pub(super) async fn is_in_cluster(&mut self) -> Result<bool, Failure> {
+        match self.query(&["HELLO", "2"]).await?.ok().and_then(|hello| hello.get("mode")?.parsed::<String>()) {
+            Some(mode) => Ok(mode == "cluster"),
+            None => Ok(self.info("cluster", "cluster_enabled").await?.is_some_and(|it| it == "1")),
+        }
+    }
+
     /// A field of `INFO`, if the server shows it.
     pub(super) async fn info(&mut self, section: &str, name: &str) -> Result<Option<String>, Failure> {
         Ok(self.query(&["INFO", section]).await?.ok().and_then(|info| info_field(&info, name)))
     }
 
     /// Keeps reads from renewing the idle times of keys. A full source would otherwise evict hot keys with cold ones.
-    pub(super) async fn spare_idle_times(&mut self) -> Result<(), Failure> {
+    async fn spare_idle_times(&mut self) -> Result<(), Failure> {
         self.spares_idle_times = true;
         self.persist(async |connection| connection.try_no_touch().await).await
     }
@@ -369,12 +393,12 @@ impl Connection {
             Some("MASTERDOWN") => "this replica has lost its primary: import from the primary",
             Some("NOPERM") => "allow the user to read all keys: `ACL SETUSER NAME ~* +@read +@connection +info`",
             Some("DENIED") => "set a password in Redis, or run the import on its machine",
-            Some(_) => "check the user, the password and the database in the address",
+            Some(_) => "check the user and the database in the URL, and the password in REDISCLI_AUTH",
             None if error.kind() == ErrorKind::InvalidData => {
                 "check the address: another kind of server may listen there"
             }
             None if self.dialer.reconnects => "check that Redis runs, or raise --wait",
-            None => "check that Redis runs, then run the import again; with --keep it skips the copied keys",
+            None => "check that Redis runs, then run the import again",
         };
         Failure::new(Exit::Failed, format!("reading from Redis at {}: {error}", self.endpoint)).next(next)
     }

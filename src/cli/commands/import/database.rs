@@ -3,14 +3,14 @@
 use super::connection::Dialer;
 use super::destination::Destination;
 use super::filter::KeyFilter;
-use super::pairing::Pairing;
+use super::pairing::{DatabaseMap, Pairing, Scope};
 use super::source::Source;
 use super::survey::Survey;
 use crate::bulk_write::Target;
 use crate::connect;
 use crate::error::Failure;
 use bytes::Bytes;
-use meshwork_client::{Mesh, Scan};
+use meshwork_client::{Mesh, NamespaceSettings, Scan};
 use std::collections::BTreeSet;
 
 /// A database and its namespace.
@@ -20,13 +20,29 @@ pub(super) struct Database {
     pub(super) sources: Vec<Source>,
 }
 
-/// The databases to pair. Redis does not list an empty database, but its namespace may have keys.
+/// The databases to pair. Redis does not list an empty database, but `--all-databases` covers its namespace.
 pub(super) async fn numbers(pairing: &Pairing, mesh: &Mesh, survey: &Survey) -> Result<BTreeSet<u32>, Failure> {
-    let mut numbers: BTreeSet<u32> = survey.databases.iter().map(|(_, number)| *number).collect();
-    if !survey.is_cluster {
-        numbers.extend(pairing.existing(mesh).await?);
+    let mut numbers = survey.numbers();
+    if pairing.scope == Scope::All && !survey.is_cluster {
+        numbers.extend(pairing.existing(&DatabaseMap::of(mesh).await?).into_keys());
     }
     Ok(numbers)
+}
+
+/// Any key of a namespace that passes the filter.
+pub(super) async fn first_key(
+    mesh: &Mesh,
+    settings: &NamespaceSettings,
+    filter: &KeyFilter,
+) -> Result<Option<Bytes>, Failure> {
+    let target = Target::new(mesh, settings, false, true);
+    let mut scan = MeshKeys::new(&target);
+    while let Some(keys) = scan.next(&target, filter).await? {
+        if let Some(key) = keys.into_iter().next() {
+            return Ok(Some(key));
+        }
+    }
+    Ok(None)
 }
 
 impl Database {
@@ -38,7 +54,7 @@ impl Database {
     ) -> Result<Self, Failure> {
         let mut sources = Vec::new();
         for server in survey.servers() {
-            let connection = survey.connect(dialer, server).await?;
+            let connection = dialer.connect_for_keys(server).await?;
             sources.push(Source::open(connection, number, filter.clone(), destination.target()).await?);
         }
         Ok(Self { destination, sources })

@@ -7,7 +7,6 @@ use super::capacity::{Demand, stored_bytes};
 use super::digest::Digest;
 use super::ledger::Ledger;
 use super::paged_copy::{self, PagedCopy, last_expiry, size, write_failure};
-use super::pairing::Pairing;
 use super::report::{Keys, Report, printable};
 use super::source::{Batch, KeyContent, Source, Type};
 use super::value;
@@ -16,9 +15,8 @@ use crate::error::Failure;
 use crate::output::Output;
 use crate::own_writes::OwnWrites;
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
-use meshwork_admin::manage::namespaces;
 use meshwork_client::{Error, ErrorKind, Mesh, NamespaceSettings};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,8 +33,8 @@ const NEEDS_FEATURE: &str =
 pub(super) struct WriteMode {
     pub(super) keep: bool,
     pub(super) dry_run: bool,
-    /// Whether a missing namespace is created.
-    pub(super) creates: bool,
+    /// Whether this import creates the namespace. A dry run only plans to.
+    pub(super) is_new: bool,
     /// Whether keys are copied repeatedly. A key that the source has lost is then deleted, and there is no ledger.
     pub(super) follows: bool,
     /// Whether keys that the import has not written are deleted too.
@@ -73,6 +71,24 @@ async fn name_left(target: &Target, kept: Vec<(Bytes, Digest)>, report: &mut Rep
     Ok(())
 }
 
+fn is_number(text: &[u8]) -> bool {
+    std::str::from_utf8(text).is_ok_and(|text| text.parse::<f64>().is_ok_and(f64::is_finite))
+}
+
+/// Reports those of the kept numbers that are another number in the mesh. A read does not show whether a client has set
+/// the key or has counted up from zero, so both count as a loss.
+async fn name_counters(target: &Target, kept: Vec<(Bytes, Bytes)>, report: &mut Report) -> Result<(), Failure> {
+    let one = |(key, source): (Bytes, Bytes)| async move {
+        let entry = target.retried(async |_| target.namespace.get_entry(&key).await).await?;
+        let is_counter = entry.is_some_and(|entry| is_number(&entry.value) && entry.value != source);
+        Ok::<_, Error>(is_counter.then(|| printable(&key)))
+    };
+    let reads = stream::iter(kept).map(one).buffer_unordered(CONCURRENT_WRITES);
+    let names: Vec<_> = reads.try_collect().await.map_err(write_failure)?;
+    report.left_counters.extend(names.into_iter().flatten());
+    Ok(())
+}
+
 /// Writes one key. A value that turns out too long changes `content`.
 async fn write_key(target: &Target, key: &Bytes, content: &mut KeyContent, follows: bool) -> Result<Outcome, Error> {
     let (begun, mut may_repeat) = (Instant::now(), follows);
@@ -97,24 +113,8 @@ async fn write_key(target: &Target, key: &Bytes, content: &mut KeyContent, follo
 }
 
 impl Destination {
-    /// Opens the namespace of a database.
-    pub(super) async fn open(
-        mesh: &Mesh,
-        (pairing, database): (&Pairing, u32),
-        mode: WriteMode,
-        report: &mut Report,
-        output: Output,
-    ) -> Result<Self, Failure> {
-        let (settings, exists) = pairing.settings_of(mesh, database, mode.creates, output).await?;
-        let (name, is_new) = (&settings.name, !exists);
-        if is_new && !mode.dry_run {
-            namespaces::create(mesh, &settings).await.map_err(|error| {
-                let failure = Failure::from(error);
-                Failure::new(failure.exit, format!("cannot create the namespace {name}: {}", failure.what))
-                    .next(format!("run `meshwork namespace create {name}` as an administrator"))
-            })?;
-        }
-        report.created.extend(is_new.then(|| name.clone()));
+    pub(super) async fn open(mesh: &Mesh, settings: NamespaceSettings, mode: WriteMode) -> Result<Self, Failure> {
+        let is_new = mode.is_new;
         // A dry run cannot read from a namespace that it has not created.
         let keep = mode.keep && !(is_new && mode.dry_run);
         let mut target = Target::new(mesh, &settings, keep, mode.dry_run).with_features(mesh).await?;
@@ -174,11 +174,15 @@ impl Destination {
             write_key(target, &key, &mut found, follows).await.map(|outcome| (key, found, outcome))
         };
         let (mut written, mut large) = (stream::iter(batch).map(one).buffer_unordered(CONCURRENT_WRITES), Vec::new());
-        let mut kept = Vec::new();
+        let (mut kept, mut kept_numbers) = (Vec::new(), Vec::new());
         while let Some(done) = written.next().await {
             let (key, found, outcome) = done.map_err(write_failure)?;
-            if outcome == Outcome::Kept && !matches!(found, KeyContent::Value { kind: Type::Text, .. }) {
-                kept.push((key.clone(), Digest::of_content(target, &found)));
+            match &found {
+                _ if outcome != Outcome::Kept => {}
+                KeyContent::Value { kind: Type::Text, parts, .. } => {
+                    kept_numbers.extend(is_number(&parts[0]).then(|| (key.clone(), parts[0].clone())));
+                }
+                _ => kept.push((key.clone(), Digest::of_content(target, &found))),
             }
             match found {
                 KeyContent::Value { kind, parts, expires, fields_expire } => {
@@ -199,6 +203,7 @@ impl Destination {
             }
         }
         name_left(target, kept, report).await?;
+        name_counters(target, kept_numbers, report).await?;
         Ok(large)
     }
 
@@ -227,6 +232,13 @@ impl Destination {
             match Digest::of_pages(target, source, key, kind).await? {
                 Ok(digest) => name_left(target, vec![(key.clone(), digest)], report).await?,
                 Err(_) => report.left_collections.push(printable(key)),
+            }
+        }
+        // The pages of a list are ranges of indexes, which a change shifts. Only a push at its end shifts none.
+        if outcome == Ok(Outcome::Copied) && kind == Type::List && !target.dry_run {
+            let now = Digest::of_pages(target, source, key, kind).await?.unwrap_or_default();
+            if Digest::of_mesh(target, key).await.map_err(write_failure)?.exceeds(&now, target) {
+                report.changed.add(key);
             }
         }
         if outcome == Ok(Outcome::Copied) {

@@ -60,7 +60,7 @@ pub(super) fn is_path(source: &str) -> bool {
 }
 
 /// Whether a file is named like the first part of an AOF.
-pub(super) fn is_base(path: &Path) -> bool {
+fn is_base(path: &Path) -> bool {
     [".base.rdb", ".base.aof"].iter().any(|ending| name_of(path).ends_with(ending))
 }
 
@@ -141,14 +141,22 @@ impl Files {
     }
 }
 
-/// Refuses one part of an AOF if other parts have writes.
+/// Refuses one part of an AOF, unless it is the base and the later parts beside it are empty.
 fn check_whole(path: &Path) -> Result<(), Failure> {
     let (name, directory) = (name_of(path), directory_of(path));
     // The parts are named PREFIX.NUMBER.base.rdb and PREFIX.NUMBER.incr.aof.
     let prefix = |name: &str| name.rsplitn(4, '.').nth(3).map(str::to_owned);
     let is_later = |other: &str| other.ends_with(".incr.aof") && prefix(other) == prefix(&name);
     let has_writes = |later: &PathBuf| fs::metadata(later).is_ok_and(|file| file.len() > 0);
-    if name.ends_with(".incr.aof") || is_base(path) && files_in(directory, is_later).iter().any(has_writes) {
+    let later = if is_base(path) { files_in(directory, is_later) } else { Vec::new() };
+    if is_base(path) && later.is_empty() {
+        let what =
+            format!("{} is only one part of an AOF, and the parts with later writes are missing", path.display());
+        return Err(
+            Failure::usage(what).next("import the whole `appendonlydir`, or rename the file to import it alone")
+        );
+    }
+    if name.ends_with(".incr.aof") || later.iter().any(has_writes) {
         let what = format!("{} is only one part of an AOF, and lacks the writes of the others", path.display());
         return Err(Failure::usage(what).next(format!("import their directory, such as {}", directory.display())));
     }

@@ -1,4 +1,4 @@
-//! Selects keys by `--match` and `--skip`.
+//! Selects keys by `--match` and `--skip`, and functions by `--skip-functions`.
 
 use clap::Args;
 use meshwork_gateway::glob_matches;
@@ -11,6 +11,9 @@ pub(super) struct KeyFilter {
     /// Leave out the keys that match this pattern, such as cache:*; can be repeated
     #[arg(long = "skip", value_name = "PATTERN")]
     pub(super) skipped: Vec<String>,
+    /// Leave out the libraries of functions
+    #[arg(long)]
+    pub(super) skip_functions: bool,
 }
 
 impl KeyFilter {

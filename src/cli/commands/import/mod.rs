@@ -3,7 +3,8 @@
 //! - `address` parses the URL, and `sentinel` resolves it. `files` examines a path, and `snapshot` loads it.
 //! - `connection`, `tls` and `wire` talk to a server.
 //! - `survey` finds the servers and databases, and `source` reads the keys of one database that pass the `filter`.
-//! - `pairing` chooses their namespace. `destination` and `paged_copy` write them; `value` and `hyperloglog` convert.
+//! - `pairing` chooses their namespace, and `placement` prepares it with the source's `policy`.
+//! - `destination` and `paged_copy` write them; `value` and `hyperloglog` convert.
 //! - `ledger` checks the copy, `capacity` estimates its memory, and `report` prints the result.
 //! - `verify` compares the `digest` of each key on both sides of a `database`. `stored` reads the mesh's side.
 //! - `follow` keeps copying the keys that change, and `export` is the way back.
@@ -22,6 +23,8 @@ mod hyperloglog;
 mod ledger;
 mod paged_copy;
 mod pairing;
+mod placement;
+mod policy;
 mod report;
 mod sentinel;
 mod snapshot;
@@ -37,14 +40,16 @@ use crate::args::ChangeArgs;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::signals::Signals;
-use crate::{connect, units};
-use address::Address;
+use crate::units;
+use address::{Address, Endpoint};
 use clap::Args;
 use connection::Dialer;
 use destination::{Destination, WriteMode};
 use filter::KeyFilter;
 use meshwork_client::Mesh;
-use pairing::{DatabaseMap, Pairing};
+use pairing::{Pairing, Scope};
+use placement::Placer;
+use policy::Policy;
 use report::{Copied, Report};
 use sentinel::{Sentinel, SentinelArgs};
 use snapshot::Snapshot;
@@ -54,39 +59,46 @@ use std::{
     path::Path,
     time::{Duration, Instant},
 };
-use survey::{Scope, Survey};
+use survey::Survey;
 use tls::TlsArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The server or its Sentinel, as redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB, with rediss:// for TLS; or an
-    /// RDB file, an append-only file or its directory. The password can also be in REDISCLI_AUTH
+    /// The server, a node of a cluster or a Sentinel, as redis://HOST:PORT, with rediss:// for TLS; or an RDB file, an
+    /// append-only file or its directory. All databases are copied, unless the URL ends with /DB. Put the password into
+    /// REDISCLI_AUTH
     // Not an `Address`, because clap would print an invalid one with its password.
     #[arg(value_name = "URL")]
     source: String,
-    /// The namespace to write to [default: default; with --follow or --all-databases, that of database 0]
+    /// Copy only this database, as /DB in the URL does
+    #[arg(long, value_name = "NUMBER")]
+    database: Option<u32>,
+    /// The namespace of the only database, or with --all-databases that of database 0 [default: the one that Redis
+    /// clients find under each database's number]
     #[arg(short, long, value_name = "NAME")]
     namespace: Option<String>,
     #[command(flatten)]
     filter: KeyFilter,
-    /// Do not overwrite existing keys. The report names each kept collection with missing elements
+    /// Do not overwrite existing keys. The import fails if a kept collection or counter lacks data of the source
     #[arg(long)]
     keep: bool,
+    /// Do not carry the source's eviction policy and persistence over. The mesh may then evict or lose keys that the
+    /// source would keep
+    #[arg(long)]
+    keep_settings: bool,
     /// Compare the source with the mesh by value and expiry, name the keys that differ, and write nothing. With
     /// --follow, compare and repair at the switch
     #[arg(long, conflicts_with_all = ["keep", "dry_run"])]
     verify: bool,
-    /// Copy from all primaries of a Redis Cluster
-    #[arg(long)]
-    cluster: bool,
-    /// Copy each database into the namespace that Redis clients find under its number. Missing namespaces are created
-    /// with the settings of database 0
+    /// With --verify or --follow, also cover the databases that are empty in the source. With --namespace, also copy
+    /// the databases after 0
     #[arg(long)]
     all_databases: bool,
-    /// Exit with 1 if a key or function was skipped, if --keep left elements of a collection behind, or if a dry run
-    /// finds too little memory
-    #[arg(long)]
-    strict: bool,
+    // Scripts for 0.1.4 give these two flags, which are the default now.
+    #[arg(long = "cluster", hide = true)]
+    _cluster: bool,
+    #[arg(long = "strict", hide = true)]
+    _strict: bool,
     /// How long to wait for a server that answers BUSY or LOADING. With --follow, also for an unreachable server, and
     /// for the writers to stop
     #[arg(long, default_value = "30s", value_parser = units::span, value_name = "DURATION")]
@@ -102,33 +114,29 @@ pub(crate) struct ImportArgs {
 }
 
 impl ImportArgs {
-    /// Connects to the mesh. Without `--namespace`, it warns if Redis clients will not find `database` by its number.
-    async fn connect(&self, database: u32, output: Output) -> Result<(Mesh, Pairing), Failure> {
-        let mesh = connect::connect(&self.client).await?;
-        let map = DatabaseMap::of(&mesh).await?;
-        // A plain import may be part of a script that fills `default` for Rust clients.
-        let usual = (self.follow.follow || self.all_databases).then(|| map.first().to_owned());
-        let namespace =
-            connect::namespace_name(&mesh, self.namespace.as_ref().or(usual.as_ref()), &self.client).await?;
-        if let Some(found) = map.get(database).filter(|found| self.namespace.is_none() && *found != namespace) {
-            let what = format!(
-                "the import uses the namespace {namespace}, but by resp.databases Redis clients find database \
-                 {database} in {found}"
-            );
-            let hidden =
-                Failure::usage(what).next(format!("give -n {found} so that they find the keys, or -n {namespace}"));
-            // Only `default` is a target that existing scripts rely on.
-            if self.follow.follow && namespace != "default" {
-                return Err(hidden);
-            }
-            output.say(format!("warning: {hidden}"));
+    /// `database` is that of the URL.
+    fn pairing(&self, database: Option<u32>) -> Result<Pairing, Failure> {
+        if let Some((url, flag)) = database.zip(self.database).filter(|(url, flag)| url != flag) {
+            let what = format!("the URL names database {url}, but --database names {flag}");
+            return Err(Failure::usage(what).next("remove one of them"));
         }
-        let filter = self.filter.clone();
-        Ok((mesh, Pairing { filter, namespace, has_all: self.all_databases, map }))
+        let scope = Scope::of(database.or(self.database), self.namespace.is_some(), self.all_databases)?;
+        Ok(Pairing { filter: self.filter.clone(), scope, namespace: self.namespace.clone() })
     }
 
-    fn scope(&self, address: &Address) -> Scope {
-        Scope { cluster: self.cluster, database: (!self.all_databases).then_some(address.database.unwrap_or(0)) }
+    /// Reads the source's policy, unless the user keeps the settings of the mesh.
+    async fn placer<'a>(
+        &self,
+        (mesh, pairing): (&'a Mesh, &'a Pairing),
+        (dialer, survey): (&Dialer, &Survey),
+        output: Output,
+    ) -> Result<Placer<'a>, Failure> {
+        let policy = match survey.servers().first() {
+            _ if self.keep_settings => None,
+            Some(Endpoint::Snapshot { .. }) => Some(Policy::of_file()),
+            Some(Endpoint::Tcp { .. }) | None => Some(Policy::of_servers(dialer, survey).await?),
+        };
+        Ok(Placer { mesh, pairing, policy, dry_run: self.client.dry_run, output })
     }
 }
 
@@ -174,7 +182,7 @@ pub(crate) async fn run(args: ImportArgs, output: Output) -> Result<(), Failure>
             return Err(Failure::new(Exit::Failed, format!("{signal} stopped the import")).next("run it again"));
         }
     };
-    finished.print(&args, output)
+    finished.print(output)
 }
 
 /// A result. It is printed after the temporary server has stopped.
@@ -184,16 +192,16 @@ enum Finished {
 }
 
 impl Finished {
-    fn print(&self, args: &ImportArgs, output: Output) -> Result<(), Failure> {
+    fn print(&self, output: Output) -> Result<(), Failure> {
         match self {
-            Self::Copied(report) => output.data(&**report, Report::text).and_then(|()| report.verdict(args.strict)),
+            Self::Copied(report) => output.data(&**report, Report::text).and_then(|()| report.verdict()),
             Self::Verified(verified) => verified.print(output),
         }
     }
 }
 
 async fn from_file(args: &ImportArgs, output: Output) -> Result<Finished, Failure> {
-    let (mesh, pairing) = args.connect(0, output).await?;
+    let (pairing, mesh) = (args.pairing(None)?, pairing::connect(&args.client).await?);
     let snapshot = Snapshot::load(Path::new(&args.source), output).await?;
     let address = Address::of(snapshot.endpoint.clone());
     let dialer = Dialer::new(&address, args.tls.clone(), args.wait, output)?;
@@ -201,41 +209,43 @@ async fn from_file(args: &ImportArgs, output: Output) -> Result<Finished, Failur
 }
 
 async fn from_url(args: &ImportArgs, output: Output) -> Result<(), Failure> {
-    let address = Address::of_url(&args.source, args.all_databases, output)?;
-    let (mesh, pairing) = args.connect(address.database.unwrap_or(0), output).await?;
+    let address = Address::of_url(&args.source, output)?;
+    let (pairing, mesh) = (args.pairing(address.database)?, pairing::connect(&args.client).await?);
     let server = Server::find(address, &args.sentinel, &args.tls, args.wait, output).await?;
     if args.follow.follow {
         return Box::pin(follow::run(args, (&mesh, &pairing), server, output)).await;
     }
-    import(args, (&mesh, &pairing), server, output).await?.print(args, output)
+    import(args, (&mesh, &pairing), server, output).await?.print(output)
 }
 
 async fn import(
     args: &ImportArgs,
     (mesh, pairing): (&Mesh, &Pairing),
-    Server { address, dialer, .. }: Server,
+    Server { address, dialer, sentinel }: Server,
     output: Output,
 ) -> Result<Finished, Failure> {
     let (begun, dry_run) = (Instant::now(), args.client.dry_run);
-    let mut survey = Survey::of(&dialer, &address.endpoint, args.scope(&address)).await?;
-    survey.left.patterns.clone_from(&args.filter.skipped);
-    survey.left.later_writes = files::is_path(&args.source) && files::is_base(Path::new(&args.source));
+    let survey = Survey::of(&dialer, &address.endpoint, pairing.scope, &pairing.filter).await?;
     if args.verify {
-        return verify::run(pairing, mesh, &dialer, survey, false, output).await.map(Finished::Verified);
+        let numbers = database::numbers(pairing, mesh, &survey).await?;
+        return verify::run((mesh, pairing), (&dialer, survey), numbers, false, output).await.map(Finished::Verified);
     }
-    let mut report = Report { namespace: pairing.namespace.clone(), dry_run, ..Report::default() };
+    survey.check_functions(pairing)?;
+    let mut report = Report { dry_run, ..Report::default() };
 
-    // All namespaces are opened first, so that a missing one stops the import before it writes a key.
+    // All namespaces are prepared first, so that a refusal stops the import before it writes a key.
+    let placer = args.placer((mesh, pairing), (&dialer, &survey), output).await?;
+    let plan = placer.plan(survey.numbers()).await?;
+    placer.apply(&plan, &mut report).await?;
+    report.namespace.extend(plan.first().map(|first| first.settings.name.as_str()));
     let mut destinations = BTreeMap::new();
-    for database in survey.databases.iter().map(|(_, database)| *database).collect::<BTreeSet<_>>() {
-        let creates = args.all_databases && database != 0;
-        let mode = WriteMode { keep: args.keep, dry_run, creates, ..WriteMode::default() };
-        destinations.insert(database, Destination::open(mesh, (pairing, database), mode, &mut report, output).await?);
-        survey.left.unselectable.extend(pairing.check_selectable(database).is_err().then_some(database));
+    for placement in plan {
+        let mode = WriteMode { keep: args.keep, dry_run, is_new: placement.is_new(), ..WriteMode::default() };
+        destinations.insert(placement.database, Destination::open(mesh, placement.settings, mode).await?);
     }
     for (server, database) in &survey.databases {
         let destination = destinations.get_mut(database).expect("each database has a namespace");
-        let connection = survey.connect(&dialer, server).await?;
+        let connection = dialer.connect_for_keys(server).await?;
         let mut source = Source::open(connection, *database, pairing.filter.clone(), destination.target()).await?;
         let (before, namespace) = (report.copied, destination.target().namespace.name().to_owned());
         let bar = output.progress_of_keys(source.count().await?);
@@ -245,6 +255,9 @@ async fn import(
         report.sources.push(Copied { server, database, namespace, copied });
     }
     report.resharded |= survey.has_resharded(&dialer).await?;
+    if let Some(sentinel) = sentinel {
+        sentinel.check().await?;
+    }
     report.left = survey.left;
     if !survey.libraries.is_empty() {
         let (names, texts): (BTreeSet<_>, Vec<_>) = survey.libraries.into_iter().unzip();

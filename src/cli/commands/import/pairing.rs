@@ -1,119 +1,131 @@
-//! Chooses the namespace of each database, so that Redis clients find its keys under the same number.
+//! Chooses the databases of a command and the namespace of each, so that Redis clients find keys under the same number.
 
 use super::filter::KeyFilter;
+use crate::args::ClientArgs;
 use crate::connect;
-use crate::error::{Exit, Failure};
-use crate::output::Output;
-use meshwork_admin::{manage::namespaces, rpc};
+use crate::error::Failure;
+use meshwork_admin::manage::{mesh_settings, namespaces};
 use meshwork_client::{Mesh, NamespaceSettings};
-use meshwork_core::id::NamespaceId;
-use meshwork_core::mesh_settings::{DATABASES, usual_namespace};
-use std::collections::{BTreeMap, BTreeSet};
+use meshwork_core::mesh_settings::usual_namespace;
+use std::collections::BTreeMap;
 
-/// The namespace that Redis clients find under each database number.
-pub(super) struct DatabaseMap(BTreeMap<u32, String>);
+/// The databases that the user asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// The user named this database, and so chose to leave the others.
+    Named(u32),
+    /// The user named only a namespace. It takes database 0, and no other database may have keys.
+    First,
+    /// All databases that the source uses.
+    Used,
+    /// `--all-databases`: also the databases that only the mesh uses.
+    All,
+}
+
+impl Scope {
+    pub(super) fn of(database: Option<u32>, has_namespace: bool, has_all: bool) -> Result<Self, Failure> {
+        Ok(match database {
+            Some(database @ 1..) if has_all => {
+                let what = format!("the command names database {database}, but --all-databases copies all");
+                return Err(Failure::usage(what).next("remove one of them"));
+            }
+            _ if has_all => Self::All,
+            Some(database) => Self::Named(database),
+            None if has_namespace => Self::First,
+            None => Self::Used,
+        })
+    }
+
+    /// The only database; `None` if there may be several.
+    pub(super) fn database(self) -> Option<u32> {
+        match self {
+            Self::Named(database) => Some(database),
+            Self::First => Some(0),
+            Self::Used | Self::All => None,
+        }
+    }
+}
+
+/// The namespaces of the mesh, and the one that Redis clients find under each database number.
+pub(super) struct DatabaseMap {
+    names: Vec<String>,
+    pub(super) namespaces: Vec<NamespaceSettings>,
+}
 
 impl DatabaseMap {
-    /// Asks a node for its `resp.databases`.
     pub(super) async fn of(mesh: &Mesh) -> Result<Self, Failure> {
-        let status = rpc::status(mesh).await?;
-        let mut map: BTreeMap<_, _> = (0..DATABASES).map(|number| (number, usual_namespace(number))).collect();
-        // An older node reports only the id of its first namespace.
-        let first = status.stats.resp_first_database;
-        if first != 0 {
-            let mut names = namespaces::all(mesh).await?.into_iter().map(|it| it.name);
-            map.extend(names.find(|name| u64::from(NamespaceId::of(name).0) == first).map(|name| (0, name)));
-        }
-        for figures in status.namespaces.into_iter().flatten() {
-            map.extend(figures.databases.iter().map(|number| (*number, figures.name.clone())));
-        }
-        Ok(Self(map))
+        let report = mesh_settings::read(mesh).await?.ok_or_else(connect::unexpected_reply)?;
+        let names = report.settings.databases(&report.configured_databases);
+        Ok(Self { names, namespaces: namespaces::all(mesh).await? })
     }
 
+    /// `None`: clients cannot select the database.
     pub(super) fn get(&self, database: u32) -> Option<&str> {
-        self.0.get(&database).map(String::as_str)
+        self.names.get(database as usize).map(String::as_str)
     }
 
-    pub(super) fn contains(&self, name: &str) -> bool {
-        self.0.values().any(|known| known == name)
+    pub(super) fn is_database(&self, name: &str) -> bool {
+        self.names.iter().any(|known| known == name)
     }
 
-    pub(super) fn first(&self) -> &str {
-        &self.0[&0]
+    pub(super) fn find(&self, name: &str) -> Option<&NamespaceSettings> {
+        self.namespaces.iter().find(|settings| settings.name == name)
+    }
+
+    /// The settings of a namespace that must exist.
+    pub(super) fn require(&self, name: &str) -> Result<&NamespaceSettings, Failure> {
+        self.find(name).ok_or_else(|| namespaces::missing(name).into())
     }
 }
 
 /// The keys and the namespaces that a command works on.
 pub(super) struct Pairing {
     pub(super) filter: KeyFilter,
-    /// The namespace of the only database, or with `has_all` that of database 0.
-    pub(super) namespace: String,
-    pub(super) has_all: bool,
-    pub(super) map: DatabaseMap,
+    pub(super) scope: Scope,
+    /// `--namespace`: the namespace of the only database, or else that of database 0.
+    pub(super) namespace: Option<String>,
+}
+
+/// Connects, and waits until the mesh knows its map of databases.
+pub(super) async fn connect(client: &ClientArgs) -> Result<Mesh, Failure> {
+    let mesh = connect::connect(client).await?;
+    connect::namespace_name(&mesh, None, client).await?;
+    Ok(mesh)
 }
 
 impl Pairing {
-    /// The namespace of a database. One that no client can select gets `db` and its number.
-    pub(super) fn namespace_of(&self, database: u32) -> Result<String, Failure> {
-        let name_of = |number: u32| match self.map.get(number) {
-            _ if !self.has_all || number == 0 => self.namespace.clone(),
-            Some(name) => name.to_owned(),
-            None => format!("db{number}"),
-        };
+    /// The namespace that the user gave for a database.
+    pub(super) fn given(&self, database: u32) -> Option<&str> {
+        self.namespace.as_deref().filter(|_| database == self.scope.database().unwrap_or(0))
+    }
+
+    /// Whether the user named a database or a pattern, and so chose to leave the rest.
+    pub(super) fn is_partial(&self) -> bool {
+        matches!(self.scope, Scope::Named(_)) || self.filter.pattern.is_some()
+    }
+
+    /// The name of a database's namespace, which may not exist yet.
+    pub(super) fn namespace_of(&self, map: &DatabaseMap, database: u32) -> Result<String, Failure> {
+        let name_of =
+            |number| self.given(number).or(map.get(number)).map_or_else(|| usual_namespace(number), str::to_owned);
         let name = name_of(database);
-        match (0..database).find(|other| self.has_all && name_of(*other) == name) {
+        if self.scope.database().is_some() && self.given(database).is_some() {
+            return Ok(name);
+        }
+        // Of two databases with one namespace, the lower one keeps it.
+        let mut others = 0..database.min(map.names.len() as u32);
+        match others.find(|other| name_of(*other) == name) {
             None => Ok(name),
             Some(other) => {
-                let what = format!("databases {other} and {database} would both be copied into {name}");
-                Err(Failure::usage(what).next("give --namespace another name, or correct resp.databases"))
+                let what = format!("databases {other} and {database} would both use the namespace {name}");
+                Err(Failure::usage(what).next("give --namespace another name, or correct `meshwork database list`"))
             }
         }
     }
 
-    /// Fails for a database that no Redis client could select after the move.
-    pub(super) fn check_selectable(&self, database: u32) -> Result<(), Failure> {
-        if !self.has_all || self.map.get(database).is_some() {
-            return Ok(());
-        }
-        let what = format!("the source uses database {database}, which Redis clients cannot select in this mesh");
-        let next =
-            format!("create a namespace and run `meshwork database set {database} NAME`, or empty that database");
-        Err(Failure::new(Exit::Refused, what).next(next))
-    }
-
-    /// With `has_all`, the databases with an existing namespace.
-    pub(super) async fn existing(&self, mesh: &Mesh) -> Result<BTreeSet<u32>, Failure> {
-        let all = if self.has_all { namespaces::all(mesh).await? } else { Vec::new() };
-        let exists = |name: String| all.iter().any(|settings| settings.name == name);
-        Ok(self.map.0.keys().copied().filter(|number| self.namespace_of(*number).is_ok_and(exists)).collect())
-    }
-
-    /// The settings of a database's namespace, and whether it exists. With `may_create`, a missing one gets those of
-    /// database 0.
-    pub(super) async fn settings_of(
-        &self,
-        mesh: &Mesh,
-        database: u32,
-        may_create: bool,
-        output: Output,
-    ) -> Result<(NamespaceSettings, bool), Failure> {
-        let (name, first) = (self.namespace_of(database)?, namespaces::one(mesh, &self.namespace).await?);
-        match namespaces::one(mesh, &name).await {
-            Err(meshwork_admin::Error::NotFound { .. }) if may_create => {
-                let like_first = NamespaceSettings::like(&first, &name);
-                Ok((mesh.fitting(like_first).await.map_err(connect::failure)?, false))
-            }
-            Err(error) => Err(error.into()),
-            Ok(settings) => {
-                if may_create && first.ack.is_durable() && !settings.ack.is_durable() {
-                    output.say(format!(
-                        "warning: {} is durable, but {name} keeps database {database} only in memory; delete {name} \
-                         to let the import create it",
-                        first.name
-                    ));
-                }
-                Ok((settings, true))
-            }
-        }
+    /// The databases of the mesh that have a namespace.
+    pub(super) fn existing<'m>(&self, map: &'m DatabaseMap) -> BTreeMap<u32, &'m NamespaceSettings> {
+        let settings = |number| Some((number, map.find(&self.namespace_of(map, number).ok()?)?));
+        (0..map.names.len() as u32).filter_map(settings).collect()
     }
 }

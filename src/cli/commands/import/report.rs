@@ -53,6 +53,7 @@ pub(super) struct Copied {
 /// The object of `-o json`.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
+    /// The namespace of the first database.
     pub(super) namespace: String,
     pub(super) dry_run: bool,
     pub(super) copied: u64,
@@ -64,6 +65,10 @@ pub(super) struct Report {
     pub(super) kept: u64,
     /// All kept collections that lack elements of the source.
     pub(super) left_collections: Vec<String>,
+    /// All kept counters that differ from the source.
+    pub(super) left_counters: Vec<String>,
+    /// Large lists that changed during their copy, which may have lost or repeated elements.
+    pub(super) changed: Keys,
     /// Keys that were deleted or expired before they were copied.
     pub(super) gone: u64,
     /// Keys that were not copied, by reason.
@@ -76,8 +81,10 @@ pub(super) struct Report {
     /// Keys that were written, and were not in the mesh at the end.
     pub(super) missing: Keys,
     pub(super) sources: Vec<Copied>,
-    /// The namespaces that `--all-databases` created.
+    /// The namespaces that the import created.
     pub(super) created: Vec<String>,
+    /// Sentences about the settings and the map of databases.
+    pub(super) settings: Vec<String>,
     pub(super) left: Left,
     /// Whether slots of the cluster moved during the import.
     pub(super) resharded: bool,
@@ -105,8 +112,8 @@ impl Report {
         self.skipped.entry(why).or_default().add(key);
     }
 
-    /// Fails if the copy is incomplete. Skipped keys and a lack of memory in a dry run count only with `is_strict`.
-    pub(super) fn verdict(&self, is_strict: bool) -> Result<(), Failure> {
+    /// Fails if the copy is incomplete. A dry run fails if the copy would be.
+    pub(super) fn verdict(&self) -> Result<(), Failure> {
         let skipped: u64 = self.skipped.values().map(|it| it.keys).sum();
         let more_memory = "raise memory.limit or the namespace's memory_max, or add nodes";
         let (what, next) = if self.missing.keys > 0 {
@@ -115,19 +122,21 @@ impl Report {
             (what, format!("check the memory with --dry-run; {more_memory}; then run the import again"))
         } else if self.resharded {
             let what = "keys may be missing, because slots of the cluster moved during the import".to_owned();
-            (what, "finish the resharding (`redis-cli --cluster check`), then import again with --cluster".to_owned())
-        } else if is_strict && skipped > 0 {
-            (
-                format!("{skipped} keys were skipped"),
-                "remove the causes in the report, or leave out --strict".to_owned(),
-            )
-        } else if is_strict && !self.left_collections.is_empty() {
-            let what = format!("--keep left elements of {} collections behind", self.left_collections.len());
+            (what, "finish the resharding (`redis-cli --cluster check`), then import again".to_owned())
+        } else if skipped > 0 {
+            let next = "remove the causes in the report, or leave these keys out with --skip PATTERN";
+            (format!("{skipped} keys were skipped"), next.to_owned())
+        } else if self.changed.keys > 0 {
+            let what = format!("{} lists changed during their copy, so elements may be lost", self.changed.keys);
+            (what, "stop their writers and import again, or import with --follow --replace".to_owned())
+        } else if !self.left_collections.is_empty() || !self.left_counters.is_empty() {
+            let (collections, counters) = (self.left_collections.len(), self.left_counters.len());
+            let what = format!("--keep left data of {collections} collections and {counters} counters behind");
             (what, "merge them yourself, or overwrite each: import with --match KEY and without --keep".to_owned())
-        } else if is_strict && !self.functions.is_empty() {
-            let what = format!("{} libraries of functions were skipped", self.functions.len());
-            (what, "remove the cause in the report; copying libraries needs an administrator's certificate".to_owned())
-        } else if is_strict && self.memory.as_ref().is_some_and(|memory| !memory.fits) {
+        } else if !self.functions.is_empty() {
+            let next = "remove the cause in the report, use an administrator's certificate, or add --skip-functions";
+            (format!("{} libraries of functions were skipped", self.functions.len()), next.to_owned())
+        } else if self.memory.as_ref().is_some_and(|memory| !memory.fits) {
             ("the data does not fit into the mesh".to_owned(), more_memory.to_owned())
         } else {
             return Ok(());
@@ -139,12 +148,14 @@ impl Report {
         let types = self.types.iter().map(|(name, count)| format!("{count} {name}")).collect::<Vec<_>>().join(", ");
         let of = if types.is_empty() { String::new() } else { format!(": {types}; {} bytes", self.bytes) };
         let mut rows = vec![(if self.dry_run { "would copy" } else { "copied" }, format!("{} keys{of}", self.copied))];
-        for Copied { server, database, namespace, copied } in self.sources.iter().filter(|_| self.sources.len() > 1) {
+        for Copied { server, database, namespace, copied } in &self.sources {
             rows.push(("", format!("{copied} keys from {server}/{database} into {namespace}")));
         }
         for name in &self.created {
             rows.push((if self.dry_run { "would create" } else { "created" }, format!("the namespace {name}")));
         }
+        // An import has already said these, when it made the changes.
+        rows.extend(self.settings.iter().filter(|_| self.dry_run).map(|text| ("planned", text.clone())));
         if self.kept > 0 {
             rows.push(("kept", format!("{} keys that the mesh has already", self.kept)));
         }
@@ -152,6 +163,14 @@ impl Report {
             let count = self.left_collections.len();
             rows.push(("left", format!("{count} kept collections have elements that only the source has:")));
             rows.extend(self.left_collections.iter().map(|key| ("", key.clone())));
+        }
+        if !self.left_counters.is_empty() {
+            rows.push(("left", format!("{} kept counters differ from the source:", self.left_counters.len())));
+            rows.extend(self.left_counters.iter().map(|key| ("", key.clone())));
+        }
+        if self.changed.keys > 0 {
+            let (keys, examples) = (self.changed.keys, self.changed.examples());
+            rows.push(("changed", format!("{keys} lists that changed during their copy: {examples}")));
         }
         if self.gone > 0 {
             rows.push(("gone", format!("{} keys that were deleted or expired first", self.gone)));
@@ -181,31 +200,18 @@ impl Report {
 
 pub(super) fn left(left: &Left) -> Vec<String> {
     let mut lines = Vec::new();
-    if !left.primaries.is_empty() {
-        let (slots, names) = (left.slots, left.primaries.iter().map(String::as_str).collect::<Vec<_>>().join(", "));
-        lines.push(format!("{slots} of the cluster's 16384 slots, on {names}: add --cluster to copy them"));
-    }
     if !left.databases.is_empty() {
         let sizes = left.databases.iter().map(|(database, keys)| format!("{keys} keys in database {database}"));
-        lines.push(format!("{}: add --all-databases to copy them", sizes.collect::<Vec<_>>().join(", ")));
-    }
-    for database in &left.unselectable {
-        lines.push(format!(
-            "database {database} is in db{database}, which Redis clients cannot select: add it to resp.databases"
-        ));
+        lines.push(format!("{}, because you named another database", sizes.collect::<Vec<_>>().join(", ")));
     }
     if !left.patterns.is_empty() {
         lines.push(format!("any keys that match {}, because of --skip", left.patterns.join(" or ")));
     }
-    if left.later_writes {
-        lines.push("the writes after the last rewrite of this AOF: import its whole appendonlydir to copy them".into());
+    if left.functions {
+        lines.push("any libraries of functions, because of --skip-functions".into());
     }
     if left.unlisted_functions {
         lines.push("possibly libraries of functions: allow `+function|list` at the server to copy them".into());
-    }
-    if !left.unchecked.is_empty() {
-        let commands = left.unchecked.iter().copied().collect::<Vec<_>>().join(" and ");
-        lines.push(format!("possibly other databases or cluster nodes: the server refused {commands}"));
     }
     lines
 }

@@ -8,8 +8,8 @@ use clap::Args;
 
 #[derive(Debug, Args)]
 pub(super) struct SentinelArgs {
-    /// The name of the Sentinel's group [default: its only group]. The URL's password is
-    /// that of Redis; the Sentinel's own goes into the URL option sentinel_password
+    /// The name of the Sentinel's group [default: its only group]. REDISCLI_AUTH has the password of Redis, and
+    /// REDIS_SENTINEL_PASSWORD that of the Sentinel
     #[arg(long, value_name = "NAME")]
     sentinel_master: Option<String>,
 }

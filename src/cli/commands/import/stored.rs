@@ -59,7 +59,8 @@ fn add_pair(all: &mut impl Elements, kind: Kind, name: &[u8], value: &[u8]) {
     all.add(Some(kind), Field { name, value, expires_at: None });
 }
 
-async fn get_entry(target: &Target, key: &[u8]) -> Result<Option<Entry>, Error> {
+/// One attempt to read a key, without the pages of a large collection.
+pub(super) async fn get_entry(target: &Target, key: &[u8]) -> Result<Option<Entry>, Error> {
     let entry = target.namespace.get_entry(key).await?;
     if entry.is_some() || !target.finds_single_copies {
         return Ok(entry);

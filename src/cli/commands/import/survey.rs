@@ -1,43 +1,41 @@
 //! Lists the servers and databases of the source, and decides which of them are copied.
 //!
-//! `CLUSTER SLOTS` names the primaries of a cluster, and `INFO keyspace` the databases of a server. A scan misses keys
-//! that move to a primary that was already scanned, so the slots are compared again after the copy.
+//! `CLUSTER SLOTS` names the primaries of a cluster, and `INFO keyspace` the databases of a server. A source that
+//! hides a part of itself is refused, unless the user has left that part out. A scan misses keys that move to a
+//! primary that was already scanned, so the slots are compared again after the copy.
 
 use super::address::Endpoint;
-use super::connection::{Connection, Dialer, malformed};
-use super::wire::Tree;
+use super::connection::{Connection, Dialer, Replies, malformed};
+use super::filter::KeyFilter;
+use super::pairing::{Pairing, Scope};
+use super::wire::{Pipeline, Reply, Tree};
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The part of the source that the user asked for.
-#[derive(Clone, Copy)]
-pub(super) struct Scope {
-    pub(super) cluster: bool,
-    /// `None`: all databases.
-    pub(super) database: Option<u32>,
-}
+/// Without `INFO`, the import counts the keys of at most this many databases.
+const COUNTED_DATABASES_MAX: u32 = 1024;
+/// The size limit of a refusal.
+const REFUSAL_MAX: usize = 1024;
 
-/// The parts of the source that are not copied.
+/// The parts of the source that the user has left out.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Left {
-    /// The number of keys in each other database.
+    /// The number of keys in each other database, if the server shows it.
     pub(super) databases: BTreeMap<u32, u64>,
-    /// The other primaries of the cluster.
-    pub(super) primaries: BTreeSet<String>,
-    /// The number of their slots.
-    pub(super) slots: u32,
-    /// The commands that the server refused. More may be left than the other fields show.
-    pub(super) unchecked: BTreeSet<&'static str>,
-    /// The file is the first part of an AOF, without the parts that have its later writes.
-    pub(super) later_writes: bool,
-    /// The server's ACL refused `FUNCTION LIST`, so it may have libraries.
+    /// The server refused `FUNCTION LIST`, and may have libraries.
     pub(super) unlisted_functions: bool,
+    /// The user gave `--skip-functions`.
+    pub(super) functions: bool,
     /// The patterns of `--skip`.
     pub(super) patterns: Vec<String>,
-    /// The databases that were copied, and that no Redis client can select.
-    pub(super) unselectable: BTreeSet<u32>,
+}
+
+impl Left {
+    pub(super) fn of(filter: &KeyFilter) -> Self {
+        Self { functions: filter.skip_functions, patterns: filter.skipped.clone(), ..Self::default() }
+    }
 }
 
 /// A range of slots in `CLUSTER SLOTS`.
@@ -45,8 +43,7 @@ struct SlotRange {
     first: u32,
     last: u32,
     primary: Endpoint,
-    /// The ids of the primary and its replicas.
-    nodes: Vec<String>,
+    primary_id: Option<String>,
 }
 
 /// The plan of an import.
@@ -57,42 +54,32 @@ pub(super) struct Survey {
     /// The code of each library of functions, by its name.
     pub(super) libraries: BTreeMap<String, Bytes>,
     pub(super) is_cluster: bool,
-    /// The slots before the copy; empty without `--cluster`.
+    /// The slots before the copy; empty unless the source is a cluster.
     slots: Vec<SlotRange>,
 }
 
 impl Survey {
-    pub(super) async fn of(dialer: &Dialer, seed: &Endpoint, scope: Scope) -> Result<Self, Failure> {
-        let (mut connection, mut left) = (dialer.connect(seed).await?, Left::default());
-        let mut slots = match slots(&mut connection, seed).await? {
+    pub(super) async fn of(
+        dialer: &Dialer,
+        seed: &Endpoint,
+        scope: Scope,
+        filter: &KeyFilter,
+    ) -> Result<Self, Failure> {
+        let mut connection = dialer.connect(seed).await?;
+        let slots = match slots(&mut connection, seed).await? {
             Ok(slots) => slots,
-            Err(reason) if !reason.starts_with("NOPERM") && !scope.cluster => Vec::new(),
-            Err(reason) if reason.contains("cluster support disabled") => Vec::new(),
-            Err(reason) if scope.cluster => return Err(cannot_list("primaries", seed, &reason, "+cluster|slots")),
-            Err(_) => {
-                left.unchecked.insert("CLUSTER SLOTS");
+            Err(reason) => {
+                if connection.is_in_cluster().await? {
+                    let what = format!("cannot list the primaries of the cluster at {seed}: {reason}");
+                    let next = "allow it with `ACL SETUSER NAME +cluster|slots +cluster|nodes`";
+                    return Err(Failure::new(Exit::Failed, what).next(next));
+                }
                 Vec::new()
             }
         };
-        let is_cluster = !slots.is_empty();
-        if is_cluster && !scope.cluster {
-            let own: Option<String> = connection.query(&["CLUSTER", "MYID"]).await?.ok().and_then(|id| id.parsed());
-            let is_own =
-                |range: &SlotRange| range.primary == *seed || range.nodes.iter().any(|id| Some(id) == own.as_ref());
-            for range in slots.drain(..).filter(|range| !is_own(range)) {
-                left.primaries.insert(range.primary.to_string());
-                left.slots += range.last.saturating_sub(range.first) + 1;
-            }
-        }
-        // A server before Redis 7 has no functions, and refuses the command.
-        let listed = connection.query(&["FUNCTION", "LIST", "WITHCODE"]).await?;
-        left.unlisted_functions = listed.as_ref().is_err_and(|reason| reason.starts_with("NOPERM"));
-        let library = |it: &Tree| {
-            Some((it.get("library_name")?.text()?.escape_ascii().to_string(), it.get("library_code")?.text()?.clone()))
-        };
-        let libraries = listed.iter().flat_map(Tree::branch).filter_map(library).collect();
-        let mut survey = Self { databases: Vec::new(), left, libraries, is_cluster, slots };
-        if survey.slots.is_empty() {
+        let (left, is_cluster) = (Left::of(filter), !slots.is_empty());
+        let mut survey = Self { databases: Vec::new(), left, libraries: BTreeMap::new(), is_cluster, slots };
+        if !is_cluster {
             survey.add(&mut connection, seed, scope).await?;
         }
         for primary in survey.primaries() {
@@ -101,15 +88,18 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Connects to one of the servers, in order to read keys.
-    pub(super) async fn connect(&self, dialer: &Dialer, server: &Endpoint) -> Result<Connection, Failure> {
-        let mut connection = dialer.connect(server).await?;
-        connection.spare_idle_times().await?;
-        if self.is_cluster {
-            // A replica serves its keys only after this command. If it refuses, the keys are reported as moved.
-            let _ = connection.query(&["READONLY"]).await?;
+    /// Fails if the source may have functions that the user has not left out, and that it does not show.
+    pub(super) fn check_functions(&self, pairing: &Pairing) -> Result<(), Failure> {
+        if !self.left.unlisted_functions || pairing.is_partial() {
+            return Ok(());
         }
-        Ok(connection)
+        Err(Failure::new(Exit::Refused, "the source refuses FUNCTION LIST, so its functions would be left behind")
+            .next("allow it with `ACL SETUSER NAME +function|list`, or add --skip-functions"))
+    }
+
+    /// The databases to copy.
+    pub(super) fn numbers(&self) -> BTreeSet<u32> {
+        self.databases.iter().map(|(_, number)| *number).collect()
     }
 
     /// The servers to copy.
@@ -121,21 +111,53 @@ impl Survey {
         self.slots.iter().map(|range| range.primary.clone()).collect()
     }
 
-    /// Plans the databases of one server.
-    async fn add(&mut self, connection: &mut Connection, server: &Endpoint, scope: Scope) -> Result<(), Failure> {
-        let sizes = match connection.query(&["INFO", "keyspace"]).await? {
-            Ok(info) => database_sizes(&info.parsed::<String>().unwrap_or_default()),
-            Err(reason) if scope.database.is_none() => return Err(cannot_list("databases", server, &reason, "+info")),
-            Err(_) => {
-                self.left.unchecked.insert("INFO");
-                BTreeMap::new()
-            }
+    /// Adds the libraries of one server. The primaries of a cluster can have different ones.
+    async fn add_libraries(&mut self, connection: &mut Connection) -> Result<(), Failure> {
+        let library = |it: &Tree| {
+            Some((it.get("library_name")?.text()?.escape_ascii().to_string(), it.get("library_code")?.text()?.clone()))
         };
+        match connection.query(&["FUNCTION", "LIST", "WITHCODE"]).await? {
+            Ok(listed) => self.libraries.extend(listed.branch().iter().filter_map(library)),
+            Err(reason) => {
+                // A server before Redis 7 has no functions, and knows neither the command nor this field.
+                let count = connection.info("memory", "number_of_libraries").await?;
+                self.left.unlisted_functions |= count.map_or(reason.starts_with("NOPERM"), |count| count != "0");
+            }
+        }
+        Ok(())
+    }
+
+    /// Plans the functions and the databases of one server.
+    async fn add(&mut self, connection: &mut Connection, server: &Endpoint, scope: Scope) -> Result<(), Failure> {
+        if !self.left.functions {
+            self.add_libraries(connection).await?;
+        }
+        let info = connection.query(&["INFO", "keyspace"]).await?.ok().and_then(|info| info.parsed::<String>());
+        let mut sizes = database_sizes(info.as_deref().unwrap_or_default());
+        if let Scope::Named(database) = scope {
+            // A wrong number must fail before the mesh gets a namespace for it.
+            connection.select(database).await?;
+        } else if sizes.is_empty() {
+            match count_keys(connection).await? {
+                Ok(counted) => sizes = counted,
+                Err(_) if info.is_some() => {}
+                Err(reason) => {
+                    let what = format!("cannot list the databases of Redis at {server}: {reason}");
+                    let next = "allow it with `ACL SETUSER NAME +info`, or name one database with /DB in the URL";
+                    return Err(Failure::new(Exit::Failed, what).next(next));
+                }
+            }
+        }
         // Database 0 is always copied, because some servers do not count their keys.
-        let wanted: BTreeSet<u32> = match scope.database {
+        let wanted: BTreeSet<u32> = match scope.database() {
             Some(database) => [database].into(),
             None => sizes.keys().copied().chain([0]).collect(),
         };
+        if let Some(other) = sizes.keys().find(|number| scope == Scope::First && **number != 0) {
+            let what = format!("--namespace takes one database, but the source also has keys in database {other}");
+            let next = "choose one with --database, or add --all-databases to copy the others under their numbers";
+            return Err(Failure::new(Exit::Refused, what).next(next));
+        }
         for (database, keys) in sizes.into_iter().filter(|(database, _)| !wanted.contains(database)) {
             *self.left.databases.entry(database).or_default() += keys;
         }
@@ -143,10 +165,10 @@ impl Survey {
         Ok(())
     }
 
-    /// Whether a slot has moved since the survey, or is moving now. Always `false` without `--cluster`.
+    /// Whether a slot has moved since the survey, or is moving now.
     pub(super) async fn has_resharded(&self, dialer: &Dialer) -> Result<bool, Failure> {
         let owners = |slots: &[SlotRange]| {
-            slots.iter().map(|range| (range.first, range.last, range.nodes.first().cloned())).collect::<BTreeSet<_>>()
+            slots.iter().map(|range| (range.first, range.last, range.primary_id.clone())).collect::<BTreeSet<_>>()
         };
         for primary in self.primaries() {
             let mut connection = dialer.connect(&primary).await?;
@@ -161,9 +183,24 @@ impl Survey {
     }
 }
 
-fn cannot_list(what: &str, server: &Endpoint, reason: &str, permission: &str) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot list the {what} of Redis at {server}: {reason}"))
-        .next(format!("allow it with `ACL SETUSER NAME {permission}`, or import the {what} one by one"))
+/// Selects each database and counts its keys, for a server without `INFO keyspace`. The inner error is the reason why
+/// that failed. It leaves the connection in any database.
+async fn count_keys(connection: &mut Connection) -> Result<Result<BTreeMap<u32, u64>, String>, Failure> {
+    let mut sizes = BTreeMap::new();
+    for database in 0..=COUNTED_DATABASES_MAX {
+        let mut pipeline = Pipeline::of(&[b"SELECT", database.to_string().as_bytes()]);
+        pipeline.add(&[b"DBSIZE"]);
+        let read =
+            async |replies: &mut Replies| Ok((replies.next(REFUSAL_MAX).await?, replies.next(REFUSAL_MAX).await?));
+        match connection.ask(&pipeline, read).await? {
+            // The server has no such database.
+            (Reply::Refused(reason), _) if !reason.starts_with("NOPERM") => return Ok(Ok(sizes)),
+            (Reply::Refused(reason), _) | (_, Reply::Refused(reason)) => return Ok(Err(reason)),
+            (_, Reply::Number(keys)) => sizes.extend((keys > 0).then_some((database, keys.cast_unsigned()))),
+            _ => return Err(connection.failure(&malformed("DBSIZE"))),
+        }
+    }
+    Ok(Err(format!("it refuses INFO, and has more than {COUNTED_DATABASES_MAX} databases")))
 }
 
 /// Asks for the slots. The inner error is the reason why the server refused.
@@ -185,7 +222,7 @@ fn slot_range(range: &Tree, asked: &Endpoint) -> Option<SlotRange> {
         first: first.parsed()?,
         last: last.parsed()?,
         primary: Endpoint::Tcp { host, port: port.parsed()? },
-        nodes: nodes.iter().filter_map(|node| node.branch().get(2)?.parsed()).collect(),
+        primary_id: nodes.first()?.branch().get(2).and_then(Tree::parsed),
     })
 }
 

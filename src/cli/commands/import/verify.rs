@@ -1,12 +1,12 @@
 //! `--verify`: compares a Redis with the mesh in both directions, and writes nothing.
 
 use super::connection::Dialer;
-use super::database::{self, Database, MeshKeys};
+use super::database::{Database, MeshKeys};
 use super::destination::{Destination, WriteMode};
 use super::digest::Digest;
 use super::filter::KeyFilter;
-use super::pairing::Pairing;
-use super::report::{self, Report, printable};
+use super::pairing::{DatabaseMap, Pairing};
+use super::report::{self, printable};
 use super::source::{Batch, KeyContent};
 use super::survey::{Left, Survey};
 use crate::bulk_write::Target;
@@ -18,6 +18,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use meshwork_client::Mesh;
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// The number of reads in flight.
 const CONCURRENT_READS: usize = 128;
@@ -146,17 +147,23 @@ impl Comparison {
 
 /// `--verify` of `import` and `export`.
 pub(super) async fn run(
-    pairing: &Pairing,
-    mesh: &Mesh,
-    dialer: &Dialer,
-    survey: Survey,
+    (mesh, pairing): (&Mesh, &Pairing),
+    (dialer, survey): (&Dialer, Survey),
+    numbers: BTreeSet<u32>,
     is_export: bool,
     output: Output,
 ) -> Result<Verified, Failure> {
     let (mut comparison, bar) = (Comparison::default(), output.progress_of_keys(None));
-    for number in database::numbers(pairing, mesh, &survey).await? {
-        let (mode, report) = (WriteMode { is_export, ..WriteMode::default() }, &mut Report::default());
-        let destination = Destination::open(mesh, (pairing, number), mode, report, output).await?;
+    let map = DatabaseMap::of(mesh).await?;
+    for number in numbers {
+        let settings =
+            map.require(&pairing.namespace_of(&map, number)?).map_err(|missing| match pairing.given(number) {
+                Some(_) => missing,
+                None => Failure::new(Exit::Failed, format!("the mesh lacks database {number}: {}", missing.what))
+                    .next("import it, or compare one database with /DB in the URL"),
+            })?;
+        let mode = WriteMode { is_export, ..WriteMode::default() };
+        let destination = Destination::open(mesh, settings.clone(), mode).await?;
         let mut database = Database::open(destination, (dialer, &survey), number, &pairing.filter).await?;
         comparison.add(&mut database, Some(&pairing.filter), &bar, |_, _| {}).await?;
     }

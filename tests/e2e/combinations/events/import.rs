@@ -50,7 +50,9 @@ pub(super) fn import(run: &mut Run) {
         };
         run.under_traffic(|site, _| {
             // `import` may refuse a log. The operator then imports from the server.
-            if source != Source::Log || site.admin(&format!("import {argument} -n {NAMESPACE}")).code() != 0 {
+            if source != Source::Log
+                || site.admin(&format!("import {argument} -n {NAMESPACE} --keep-settings")).code() != 0
+            {
                 import_from(site, if source == Source::Log { &url } else { &argument });
             }
         });
@@ -61,7 +63,7 @@ pub(super) fn import(run: &mut Run) {
 /// The command fails if a full cache has evicted a copied key. It is repeated then.
 fn import_from(site: &Site, source: &str) {
     wait_for(LIMIT, "an import", || {
-        let ran = site.admin(&format!("import {source} -n {NAMESPACE} --strict"));
+        let ran = site.admin(&format!("import {source} -n {NAMESPACE} --keep-settings"));
         if ran.code() == 0 { Ok(()) } else { Err(format!("{ran:?}")) }
     });
 }

@@ -58,10 +58,10 @@ fn redis_gets_back_all_types_with_their_expiries() {
     let (mut before, mut after) = (Client::connect(old.port), Client::connect(new.port));
     run(&mut before, FILL);
     put(&mut before, &[b"SET", b"\xff\0\r\n", b"\0\xfe"]);
-    mesh.admin(&["import", &url(&old), "--all-databases", "--strict"]).done();
+    mesh.admin(&["import", &url(&old)]).done();
     let export = |flags: &[&str]| mesh.admin(&[&["export", &url(&new)], flags].concat());
     export(&["--verify"]).ended(1).says(&["differ between the mesh and Redis"]);
-    let report = export(&["--all-databases", "-o", "json"]).done().json();
+    let report = export(&["-o", "json"]).done().json();
     assert_eq!((&report["copied"], &report["libraries"]), (&14.into(), &1.into()), "{report}");
     for line in READS {
         // The nodes of a stream's tree depend on its history.
@@ -74,21 +74,30 @@ fn redis_gets_back_all_types_with_their_expiries() {
     for (key, seconds) in [("lasting", 900..=1000), ("hash", 1900..=2000), ("list", -1..=-1)] {
         assert!(seconds.contains(&after.ask(&format!("TTL {key}"))[1..].parse::<i64>().unwrap()), "{key}");
     }
-    export(&["--all-databases", "--verify"]).done();
+    export(&["--verify"]).done();
 
-    run(&mut Client::connect(resp::port(&mesh.nodes[0])), &["RPUSH list c", "INCR number", "SET cache:1 x"]);
-    run(&mut after, &["SET theirs 1"]);
+    let changes = ["RPUSH list c", "INCR number", "SET cache:1 x", "DEL text", "SELECT 3", "DEL other"];
+    run(&mut Client::connect(resp::port(&mesh.nodes[0])), &changes);
+    run(&mut after, &["SET cache:2 theirs"]);
     export(&[]).ended(5).says(&["has 14 keys", "--replace"]);
-    assert!(export(&["--replace", "--skip", "cache:*"]).done().out.contains("db3: add --all-databases"));
+    mesh.cli(&["export", &url(&new), "--replace"]).ended(5).says(&["--skip-functions"]);
+    assert!(
+        export(&["--replace", "--skip", "cache:*"]).done().out.contains("1 keys in database 3 that the mesh lacks")
+    );
     assert_eq!(
-        after.try_pipeline(&["LRANGE list 0 -1", "MGET number theirs cache:1"]).unwrap(),
-        ["[a b a c]", "[43 1 nil]"]
+        after.try_pipeline(&["LRANGE list 0 -1", "MGET number text cache:1 cache:2", "SELECT 3", "DBSIZE"]).unwrap(),
+        ["[a b a c]", "[43 nil nil theirs]", "+OK", ":0"]
     );
     let text = export(&["--verify"]).ended(1).out;
     assert!(
-        text.contains("cache:1 in default: missing in Redis") && text.contains("theirs in default: only in Redis"),
+        text.contains("cache:1 in default: missing in Redis") && text.contains("cache:2 in default: only in Redis"),
         "{text}"
     );
+
+    mesh.admin(&["namespace", "create", "sessions", "--n", "1"]).done();
+    mesh.admin(&["set", "ada", "1", "-n", "sessions"]).done();
+    export(&["--replace"]).ended(5).says(&["sessions has keys", "--all-databases"]);
+    assert!(export(&["--replace", "--all-databases"]).done().out.contains("the namespaces sessions"));
 }
 
 #[test]
@@ -116,6 +125,7 @@ fn an_export_of_a_full_cache_has_the_keys_that_only_one_owner_has_kept() {
     let mesh =
         Mesh::start(Plan { shards: 1, memory: "32MiB", sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
     let Some(server) = Redis::start("export", mesh.home(), &[]) else { return };
+    mesh.admin(&["namespace", "set", "default", "--eviction", "on"]).done();
     let (mut ours, value) = (Client::connect(resp::port(&mesh.nodes[0])), "x".repeat(20_000));
     for key in 0..3_000 {
         ours.ask_until(&format!("SET key:{key} {value}"), "+OK");

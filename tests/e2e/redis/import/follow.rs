@@ -102,7 +102,7 @@ fn assert_equal(mesh: &Mesh, server: &Redis) {
 fn a_replica_resumes_after_a_short_break_and_copies_again_after_a_long_one() {
     let mesh = one_node();
     let Some((server, mut redis)) = source(&mesh, &[]) else { return };
-    let mut import = Import::start(&mesh, &server, &["--all-databases", "--pause", "10m"]);
+    let mut import = Import::start(&mesh, &server, &["--pause", "10m"]);
     import.until("To switch", || step(&mut redis));
     // The lost commands exceed the server's backlog of 1 MiB, or 10 MiB in Valkey.
     let flood = "EVAL `for i = 1, 120 do redis.call('SET', 'flood', string.rep('x', 100000)) end` 0";
@@ -156,7 +156,7 @@ fn closed_pipes_do_not_change_the_exit_code() {
     let has_copied = BufReader::new(import.stderr.take().unwrap()).lines().any(|it| it.unwrap().contains("To switch"));
     Command::new("sh").args(["-c", &format!("kill -INT {}", import.id())]).status().unwrap();
     assert_eq!((has_copied, import.wait().unwrap().code()), (true, Some(1)));
-    for (flag, code) in [("--verify", 1), ("--strict", 1), ("--keep", 0)] {
+    for (flag, code) in [("--verify", 1), ("--keep", 1), ("--skip=long", 0)] {
         assert_eq!(command(flag).stdout(closed()).stderr(closed()).status().unwrap().code(), Some(code), "{flag}");
     }
 }
@@ -166,7 +166,7 @@ fn the_switch_fails_if_keys_change_without_notifications() {
     let mesh = one_node();
     let Some((server, mut redis)) = source(&mesh, &[]) else { return };
     run(&mut redis, &["ACL SETUSER default -@dangerous"]);
-    let mut import = Import::start(&mesh, &server, &[]);
+    let mut import = Import::start(&mesh, &server, &["--keep-settings"]);
     import.until("To switch", || {});
     run(&mut redis, &["INCR old"]);
     import.switch(1, "add EA");
@@ -220,30 +220,41 @@ fn databases_go_where_clients_select_them_with_the_settings_of_the_first() {
     let Some((server, mut redis)) = source(&mesh, &["--databases", "32"]) else { return };
     mesh.admin(&["namespace", "create", "main", "--eviction", "none", "--n", "1"]).done();
     run(&mut redis, &["SET cache:1 x", "SELECT 1", "SET k one", "SELECT 2", "SET k two", "SELECT 20", "SET k twenty"]);
-    Import::start(&mesh, &server, &["--all-databases"]).ends(5, "database 20");
-    Import::of_url(&mesh, &format!("{}/1", url(&server)), &[]).ends(2, "-n sessions");
-    run(&mut redis, &["DEL k", "SELECT 0"]);
-    let mut import = Import::start(&mesh, &server, &["--all-databases", "--skip", "cache:*", "--skip", "tmp"]);
+    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
+    run(&mut redis, &["SELECT 0"]);
+    let mut import = Import::start(&mesh, &server, &["--skip", "cache:*", "--skip", "tmp"]);
     import.until("To switch", || {});
     run(&mut redis, &["MSET cache:2 x tmp x new 1"]);
     import.switch(0, "cache:* or tmp");
-    let lines = ["MGET old new cache:1 cache:2 tmp", "SELECT 1", "GET k", "SELECT 2", "GET k"];
+    let lines = ["MGET old new cache:1 cache:2 tmp", "SELECT 1", "GET k", "SELECT 2", "GET k", "SELECT 20", "GET k"];
     let found = Client::connect(resp::port(&mesh.nodes[0])).try_pipeline(&lines).unwrap();
-    assert_eq!(found, ["[1 1 nil nil nil]", "+OK", "one", "+OK", "two"]);
-    let all = mesh.admin(&["namespace", "list", "-o", "json"]).done().out;
-    assert_eq!(all.replace(' ', "").matches(r#""eviction":"none""#).count(), 3, "{all}");
+    assert_eq!(found, ["[1 1 nil nil nil]", "+OK", "one", "+OK", "two", "+OK", "twenty"]);
+    for name in ["sessions", "db2", "db20"] {
+        assert_eq!(mesh.admin(&["namespace", "show", name, "-o", "json"]).done().json()["eviction"], "none");
+    }
+
+    // A namespace takes one database, also if the source begins to use a second one later.
+    run(&mut redis, &["FLUSHALL"]);
+    let mut import = Import::start(&mesh, &server, &["-n", "default"]);
+    import.until("To switch", || {});
+    run(&mut redis, &["SELECT 1", "SET k late"]);
+    import.switch(5, "keys in database 1");
 }
 
 #[test]
-fn a_restart_of_the_source_deletes_nothing_from_the_mesh() {
+fn a_restart_of_the_source_deletes_nothing_from_the_mesh_also_without_info() {
     let mesh = one_node();
-    let Some((server, _)) = source(&mesh, &[]) else { return };
-    let (mut import, port) = (Import::start(&mesh, &server, &[]), server.port.to_string());
-    import.until("To switch", || {});
-    drop(server);
-    let _empty = Redis::start("import", mesh.home(), &["--port", &port, "--dbfilename", "none.rdb"]);
-    import.ends(1, "has restarted");
-    mesh.cli(&["get", "old"]).done();
+    let without_info = ["--rename-command", "INFO", "", "--notify-keyspace-events", "EA"];
+    for (settings, words) in [(&[][..], "has restarted"), (&without_info, "shows no run_id")] {
+        let Some((server, _)) = source(&mesh, settings) else { return };
+        let (mut import, port) = (Import::start(&mesh, &server, &["--replace"]), server.port.to_string());
+        import.until("To switch", || {});
+        drop(server);
+        let _empty =
+            Redis::start("import", mesh.home(), &[settings, &["--port", &port, "--dbfilename", "none.rdb"]].concat());
+        import.ends(1, words);
+        mesh.cli(&["get", "old"]).done();
+    }
 }
 
 #[test]
@@ -268,6 +279,7 @@ fn replace_names_the_namespaces_that_lose_keys() {
     run(&mut redis, &["FLUSHDB"]);
     let refusal = mesh.admin(&["import", &url(&server), "--all-databases", "--follow"]);
     refusal.ended(5).says(&["default has keys", "db2 has keys", "whose database is empty"]);
+    Import::start(&mesh, &server, &["--replace"]).ends(5, "add --all-databases to delete these keys");
     Import::start(&mesh, &server, &["--all-databases", "--replace"]).until("deleted 2 keys in db2", || {});
 }
 
@@ -344,15 +356,14 @@ fn each_primary_of_a_cluster_is_followed() {
         (0..50).for_each(|key| assert!(clients.iter_mut().any(|it| it.ask(&format!("INCR {key}")).starts_with(':'))));
     };
     let server = &nodes[0].0;
-    Import::start(&mesh, server, &[]).ends(2, "--cluster");
-    let mut import = Import::start(&mesh, server, &["--cluster"]);
+    let mut import = Import::start(&mesh, server, &[]);
     import.until("To switch", || count(&mut clients));
     count(&mut clients);
     run(&mut clients[1], &["FLUSHALL"]);
     import.switch(0, "every write");
-    mesh.cli(&["import", &url(server), "--cluster", "--verify"]).done();
+    mesh.cli(&["import", &url(server), "--verify"]).done();
 
-    let import = Import::start(&mesh, server, &["--cluster", "--replace"]);
+    let import = Import::start(&mesh, server, &["--replace"]);
     let migrate = format!("CLUSTER SETSLOT 1 MIGRATING {}", clients[1].ask("CLUSTER MYID"));
     run(&mut clients[0], &[&migrate]);
     import.ends(1, "slots of the cluster");

@@ -5,8 +5,10 @@
 mod export;
 mod follow;
 mod large;
+mod losses;
 mod results;
 mod sentinel;
+mod settings;
 mod sources;
 mod tls;
 mod verify;
@@ -20,8 +22,12 @@ use crate::support::{
 };
 use meshwork_transport::Authority;
 
+/// A node that evicts nothing, like the Redis of these tests. So an import changes no setting, and needs no rights.
 fn one_node() -> Mesh {
-    Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() }).with_small_values()
+    let mesh = Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    mesh.admin(&["namespace", "set", "default", "--value-max", "1MiB", "--eviction", "none", "--deadline", "20s"])
+        .done();
+    mesh
 }
 
 /// A node that accepts large collections and memory limits.
@@ -88,9 +94,9 @@ fn every_type_comes_with_its_content_and_its_expiry() {
     put(&mut redis, &[b"SELECT", b"1"]);
     run(&mut redis, &["SET other 1"]);
 
-    let url = format!("redis://127.0.0.1:{}", server.port);
+    let url = format!("redis://127.0.0.1:{}/0", server.port);
     let import = |arguments: &[&str]| -> CommandOutput {
-        mesh.cli(&[&["import", &url, "-o", "json"], arguments].concat()).done()
+        mesh.cli(&[&["import", &url, "-o", "json"], arguments].concat()).ended(1).says(&["4 keys were skipped"])
     };
     let planned = import(&["--dry-run"]).json();
     assert_eq!((&planned["copied"], &planned["dry_run"]), (&11.into(), &true.into()), "{planned}");
@@ -155,10 +161,13 @@ fn every_type_comes_with_its_content_and_its_expiry() {
     let mut left: Vec<_> = kept["left_collections"].as_array().unwrap().iter().filter_map(|it| it.as_str()).collect();
     left.sort_unstable();
     assert_eq!(left, ["list", "stream"]);
-    mesh.cli(&["import", &url, "--keep", "--strict", "--match", "list"]).ended(1).says(&["1 collections"]);
+    assert_eq!(kept["left_counters"], serde_json::json!(["number"]));
+    mesh.cli(&["import", &url, "--keep", "--match", "list"]).ended(1).says(&["1 collections"]);
+    mesh.cli(&["import", &url, "--keep", "--match", "number"]).ended(1).says(&["1 counters"]);
+    mesh.cli(&["import", &url, "--keep", "--match", "text"]).done();
     assert_eq!((&kept["copied"], &kept["kept"]), (&1.into(), &11.into()), "{kept}");
     assert_eq!((value(&mesh, "text"), value(&mesh, "fresh")), ("hello".into(), "1".into()));
-    let again = mesh.cli(&["import", &url]).done().out;
+    let again = mesh.cli(&["import", &url]).ended(1).out;
     assert!(again.contains("12 keys"), "{again}");
     assert_eq!(
         (value(&mesh, "text"), value(&mesh, "ranked"), value(&mesh, "number")),
@@ -166,9 +175,7 @@ fn every_type_comes_with_its_content_and_its_expiry() {
     );
     assert_eq!((ours.ask("SCARD set"), ours.ask("TTL hash")), (":1".into(), ":-1".into()));
 
-    mesh.admin(&["namespace", "create", "db1", "-n", "1", "-r", "1", "-w", "1"]).done();
-    let url = format!("{url}/1");
-    mesh.cli(&["import", &url, "-n", "db1", "--match", "o*"]).done();
+    mesh.admin(&["import", &url.replace("/0", "/1"), "--match", "o*"]).done();
     assert_eq!(mesh.cli(&["get", "other", "-n", "db1"]).done().out, "1");
 }
 
@@ -196,7 +203,7 @@ fn large_collections_are_imported_backed_up_restored_and_read_in_pages() {
     put(&mut redis, &[b"RPUSH", b"wide", &[b'x'; 9_000]]);
 
     let url = format!("redis://127.0.0.1:{}", server.port);
-    let report = mesh.cli(&["import", &url, "-n", "small", "-o", "json"]).done().json();
+    let report = mesh.admin(&["import", &url, "-n", "small", "-o", "json"]).ended(1).json();
     assert_eq!(report["copied"], 5, "{report}");
     assert!(report["skipped"].to_string().contains("wide"), "{report}");
     run(&mut redis, &["LSET list 2000 other"]);
@@ -255,7 +262,7 @@ fn many_keys_are_copied_while_others_expire_and_change() {
         put(&mut redis, &[b"SET", format!("long:{number}").as_bytes(), &vec![b'x'; 200_000]]);
     }
     let url = format!("redis://127.0.0.1:{}", server.port);
-    let report = mesh.cli(&["import", &url, "-o", "json"]).done().json();
+    let report = mesh.admin(&["import", &url, "-o", "json"]).done().json();
     let count = |name: &str| report[name].as_u64().expect("a count");
     assert!((20_050..=20_250).contains(&count("copied")), "{report}");
     assert!(report["skipped"].as_object().expect("reasons").is_empty(), "{report}");
@@ -265,7 +272,7 @@ fn many_keys_are_copied_while_others_expire_and_change() {
 
 #[test]
 fn passwords_and_certificates_are_used_and_refusals_say_what_to_do() {
-    let mesh = Mesh::start(Plan { nodes: 1, ..Plan::default() });
+    let mesh = one_node();
     let home = mesh.home();
     let authority = Authority::new("redis").expect("an authority");
     let pki = home.join("redis-pki");
@@ -304,7 +311,9 @@ fn passwords_and_certificates_are_used_and_refusals_say_what_to_do() {
     mesh.cli(&["import", &format!("redis://127.0.0.1:{}", tcp_port())])
         .ended(4)
         .says(&["refused", "check the address"]);
-    mesh.cli(&["import", &format!("redis://:p%40ss@127.0.0.1:{port}")]).done();
+    mesh.cli(&["import", &format!("redis://:p%40ss@127.0.0.1:{port}")])
+        .done()
+        .says(&["list of processes", "REDISCLI_AUTH"]);
 
     mesh.cli(&["import", &format!("rediss://default:p%40ss@localhost:{tls}")]).ended(4).says(&["--cacert"]);
     let mut command =

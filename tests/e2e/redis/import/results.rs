@@ -42,24 +42,29 @@ fn a_hyperloglog_keeps_its_count_and_knows_its_items() {
 }
 
 #[test]
-fn a_skipped_key_fails_only_a_strict_import() {
+fn a_skipped_key_fails_the_import_unless_a_pattern_leaves_it_out() {
     let mesh = one_node();
     let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
     let (mut redis, url) = (Client::connect(server.port), url(&server));
     run(&mut redis, &["SET short 1", "SETRANGE long 2000000 x"]);
-    mesh.cli(&["import", &url]).done();
-    let strict = mesh.cli(&["import", &url, "--strict", "-o", "json"]).ended(1).says(&["1 keys were skipped"]);
-    assert_eq!(strict.json()["copied"], 1);
-    mesh.cli(&["import", &url, "--strict", "--match", "short"]).done();
+    mesh.cli(&["import", &url, "--dry-run"]).ended(1).says(&["1 keys were skipped"]);
+    let failed = mesh.cli(&["import", &url, "-o", "json"]).ended(1).says(&["1 keys were skipped", "--skip"]);
+    assert_eq!(failed.json()["copied"], 1);
+    mesh.cli(&["import", &url, "--match", "short"]).done();
+    mesh.cli(&["import", &url, "--skip", "long"]).done();
 }
 
 #[test]
 fn a_dry_run_predicts_evictions_and_an_import_fails_after_them() {
     let mesh = finalized();
-    let Some(server) = Redis::start("import", mesh.home(), &["--enable-debug-command", "yes"]) else { return };
+    let settings = ["--enable-debug-command", "yes", "--maxmemory-policy", "allkeys-lru"];
+    let Some(server) = Redis::start("import", mesh.home(), &settings) else { return };
+    mesh.admin(&["namespace", "set", "default", "--eviction", "on"]).done();
     let (mut redis, url) = (Client::connect(server.port), url(&server));
     let memory = |more: &[&str]| -> Value {
-        mesh.cli(&[&["import", &url, "--dry-run", "-o", "json"], more].concat()).done().json()["memory"].clone()
+        let ran = mesh.cli(&[&["import", &url, "--dry-run", "-o", "json"], more].concat());
+        assert_eq!(ran.json()["memory"]["fits"], ran.code() == 0);
+        ran.json()["memory"].clone()
     };
     // The node has 64 MiB.
     run(&mut redis, &["DEBUG POPULATE 3500 first 10000"]);
@@ -72,7 +77,7 @@ fn a_dry_run_predicts_evictions_and_an_import_fails_after_them() {
     assert_eq!((&again["fits"], &again["needed_bytes"]), (&json!(true), &json!(0)), "it replaces the same keys");
 
     run(&mut redis, &["DEBUG POPULATE 6000 second 10000"]);
-    let planned = mesh.cli(&["import", &url, "--dry-run", "--strict"]).ended(1).says(&["memory.limit"]).out;
+    let planned = mesh.cli(&["import", &url, "--dry-run"]).ended(1).says(&["memory.limit"]).out;
     assert!(planned.contains("does not fit"), "{planned}");
     let report = mesh.cli(&["import", &url, "-o", "json"]).ended(1).says(&["not in the mesh", "memory.limit"]).json();
     assert!(report["missing"]["keys"].as_u64() > Some(2_000), "{report}");
@@ -88,7 +93,7 @@ fn a_huge_key_is_never_read_whole() {
         let mut redis = Client::connect(server.port);
         let fill = "EVAL `for i = 1, 60000 do redis.call('SADD', 'set', i) redis.call('HSET', 'hash', i, i) end` 0";
         run(&mut redis, &[fill, "SETRANGE long 2000000 x"]);
-        let report = mesh.cli(&["import", &url(&server), "-o", "json"]).done().json();
+        let report = mesh.cli(&["import", &url(&server), "-o", "json"]).ended(1).json();
         assert_eq!(report["copied"], 2, "{report}");
         let commands = redis.ask("INFO commandstats");
         assert!(["smembers", "hgetall", "get:"].iter().all(|it| !commands.contains(&format!("_{it}"))), "{commands}");
@@ -109,7 +114,7 @@ fn fields_keep_their_expiry_in_small_and_large_hashes() {
     }
     let fill = "EVAL `for i = 1, 3000 do redis.call('HSET', 'large', i, string.rep('x', 1000)) end` 0";
     run(&mut redis, &[fill, "HEXPIRE large 1000 FIELDS 1 1"]);
-    mesh.cli(&["import", &url(&server), "--strict"]).done();
+    mesh.cli(&["import", &url(&server)]).done();
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
     for key in ["small", "large"] {
         assert_eq!(ours.ask(&format!("HTTL {key} FIELDS 1 2")), "[:-1]");
@@ -143,7 +148,7 @@ fn import_backup_and_copy_keep_every_detail_of_a_stream() {
         }
     }
     wait_until("the namespace", || mesh.cli(&["namespace", "list"]).out.contains("db1"));
-    mesh.cli(&["import", &url(&server), "-n", "db1"]).done();
+    mesh.admin(&["import", &url(&server), "-n", "db1"]).done();
     mesh.cli(&["import", &url(&server), "-n", "db1", "--verify"]).done();
     mesh.cli(&["backup", "db1", "streams.backup"]).done();
     mesh.cli(&["restore", "streams.backup", "-n", "default"]).done();

@@ -3,10 +3,11 @@
 use super::follow::Import;
 use super::{one_node, run, url};
 use crate::support::{
+    command::finish,
     mesh::{Mesh, tcp_port},
     process::Process,
     resp::{self, Client, Redis},
-    wait::wait_until,
+    wait::{LIMIT, wait_until},
 };
 use std::process::Command;
 
@@ -78,7 +79,10 @@ fn the_address_of_a_sentinel_leads_to_its_primary_which_is_never_paused() {
     import.switch(0, "every write");
     assert_eq!(Client::connect(resp::port(&mesh.nodes[0])).ask("GET order"), "paid");
     run(&mut redis, &["FLUSHALL"]);
-    mesh.cli(&["export", &sentinel]).done();
+    run(&mut Client::connect(group.port), &["ACL SETUSER default resetpass >watchword"]);
+    let mut export = mesh.command(&mesh.seeds(), &mesh.client, &["export", &sentinel.replace(":secret@", "")]);
+    export.env("REDISCLI_AUTH", "secret").env("REDIS_SENTINEL_PASSWORD", "watchword");
+    finish(export, LIMIT).done();
     assert_eq!(redis.ask("GET order"), "paid");
 }
 

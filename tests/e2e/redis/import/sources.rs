@@ -1,6 +1,6 @@
 //! The sources of an import: clusters, databases, URLs, busy servers, RDB files and AOFs.
 
-use super::{one_node, put, run, url, value};
+use super::{finalized, one_node, put, run, url, value};
 use crate::support::{
     command::finish,
     mesh::{Mesh, tcp_port},
@@ -20,7 +20,7 @@ pub(super) fn cluster_node(mesh: &Mesh) -> Option<(Redis, u16)> {
 }
 
 #[test]
-fn a_cluster_is_copied_whole_or_the_rest_is_named() {
+fn a_cluster_is_copied_whole_or_the_import_fails() {
     const KEYS: u64 = 300;
     let mesh = one_node();
     let Some(nodes) = (0..4).map(|_| cluster_node(&mesh)).collect::<Option<Vec<_>>>() else { return };
@@ -43,18 +43,13 @@ fn a_cluster_is_copied_whole_or_the_rest_is_named() {
         clients[3].ask("DBSIZE") == first && clients[3].ask("CLUSTER SLOTS").contains(&ids[3])
     });
 
-    // One primary, and its replica.
-    let others = [1, 2].map(|at| format!("127.0.0.1:{}", nodes[at].0.port));
+    // The address of a primary, and that of its replica.
     for at in [0, 3] {
-        let report = mesh.cli(&["import", &url(&nodes[at].0), "-o", "json"]).done().json();
-        assert_eq!((format!(":{}", report["copied"]), &report["left"]["slots"]), (first.clone(), &json!(11_383)));
-        assert_eq!(report["left"]["primaries"].as_array().map(Vec::len), Some(2), "{report}");
+        assert_eq!(mesh.cli(&["import", &url(&nodes[at].0), "-o", "json"]).done().json()["copied"], KEYS);
     }
-    let text = mesh.cli(&["import", &url(&nodes[0].0)]).done().out;
-    assert!(text.contains("--cluster") && others.iter().all(|other| text.contains(other)), "{text}");
-
-    let report = mesh.cli(&["import", &url(&nodes[3].0), "--cluster", "-o", "json"]).done().json();
-    assert_eq!((&report["copied"], &report["left"]["slots"]), (&json!(KEYS), &json!(0)), "{report}");
+    run(&mut clients[0], &["ACL SETUSER reader on >secret ~* +@read"]);
+    let hidden = url(&nodes[0].0).replace("//", "//reader:secret@");
+    mesh.cli(&["import", &format!("{hidden}/0")]).ended(1).says(&["cannot list the primaries", "+cluster|slots"]);
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
     (0..KEYS).for_each(|key| assert_eq!(ours.ask(&format!("GET key:{key}")), key.to_string()));
 
@@ -64,7 +59,7 @@ fn a_cluster_is_copied_whole_or_the_rest_is_named() {
     run(&mut clients[1], &[&format!("CLUSTER SETSLOT 5061 MIGRATING {}", ids[0])]);
     mesh.cli(&["import", &url(&nodes[0].0), "--cluster"]).ended(1).says(&["slots", "resharding"]);
     run(&mut clients[1], &[&format!("MIGRATE 127.0.0.1 {} bar 0 30000", nodes[0].0.port)]);
-    let moved = mesh.cli(&["import", &url(&nodes[0].0)]).ended(1).says(&["resharding", "--cluster"]);
+    let moved = mesh.cli(&["import", &url(&nodes[0].0)]).ended(1).says(&["resharding"]);
     assert!(moved.out.contains("another node of the cluster: bar"), "{}", moved.out);
 }
 
@@ -75,28 +70,40 @@ fn all_databases_go_to_the_namespaces_that_select_finds() {
     let (mut redis, url) = (Client::connect(server.port), url(&server));
     run(&mut redis, &["SET k zero", "SELECT 3", "SET k three", "HSET h a 1", "SELECT 12", "SET k twelve"]);
 
-    let report = mesh.cli(&["import", &url, "--strict", "-o", "json"]).done().json();
-    assert_eq!((&report["copied"], &report["left"]["databases"]), (&json!(1), &json!({ "3": 2, "12": 1 })));
-    let text = mesh.cli(&["import", &url]).done().out;
-    assert!(text.contains("2 keys in database 3") && text.contains("--all-databases"), "{text}");
-
-    let planned = mesh.cli(&["import", &url, "--all-databases", "--keep", "--dry-run", "-o", "json"]).done().json();
-    assert_eq!((&planned["copied"], &planned["created"]), (&json!(3), &json!(["db3", "db12"])), "{planned}");
-    mesh.cli(&["import", &url, "--all-databases"]).ended(5).says(&["meshwork namespace create db3"]);
+    let planned = mesh.cli(&["import", &url, "--keep", "--dry-run", "-o", "json"]).done().json();
+    assert_eq!((&planned["copied"], &planned["created"]), (&json!(4), &json!(["db3", "db12"])), "{planned}");
+    mesh.cli(&["import", &url]).ended(5).says(&["meshwork namespace create db12"]);
+    mesh.admin(&["import", &url, "-n", "default"]).ended(5).says(&["keys in database 3", "--database"]);
     mesh.admin(&["import", &format!("{url}/3"), "--all-databases"]).ended(2).says(&["database 3"]);
-    let report = mesh.admin(&["import", &url, "--all-databases", "--cluster", "-o", "json"]).done().json();
-    assert_eq!((&report["copied"], &report["left"]["databases"]), (&json!(4), &json!({})), "{report}");
+    mesh.admin(&["import", &format!("{url}/3"), "--database", "4"]).ended(2).says(&["database 3"]);
+
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
-    let answers = ours.try_pipeline(&["GET k", "SELECT 3", "GET k", "HGET h a", "SELECT 12", "GET k"]).unwrap();
-    assert_eq!(answers, ["zero", "+OK", "three", "1", "+OK", "twelve"]);
+    let report = mesh.admin(&["import", &format!("{url}/3"), "-o", "json"]).done().json();
+    assert_eq!((&report["copied"], &report["left"]["databases"]), (&json!(2), &json!({ "0": 1, "12": 1 })));
+    assert_eq!(ours.try_pipeline(&["GET k", "SELECT 3", "GET k"]).unwrap(), ["nil", "+OK", "three"]);
+    mesh.cli(&["import", &format!("{url}/3"), "--verify"]).done();
+    mesh.cli(&["import", &url, "--verify"]).ended(1).says(&["lacks database 12"]);
+
+    let report = mesh.admin(&["import", &url, "-o", "json"]).done().json();
+    assert_eq!((&report["copied"], &report["left"]["databases"]), (&json!(4), &json!({})), "{report}");
+    let answers = ours.try_pipeline(&["HGET h a", "SELECT 0", "GET k", "SELECT 12", "GET k"]).unwrap();
+    assert_eq!(answers, ["1", "+OK", "zero", "+OK", "twelve"]);
     mesh.admin(&["import", &url, "--all-databases", "-n", "db3"]).ended(2).says(&["both", "db3"]);
 
-    // This user can run neither `INFO` nor `CLUSTER`.
+    // This user can run neither `INFO` nor `CLUSTER`, `CONFIG` or `FUNCTION`.
     run(&mut redis, &["ACL SETUSER reader on >secret ~* +@read"]);
-    let url = url.replace("//", "//reader:secret@");
-    let text = mesh.cli(&["import", &url]).done().out;
-    assert!(text.contains("1 strings") && text.contains("possibly other databases"), "{text}");
-    mesh.admin(&["import", &url, "--all-databases"]).ended(1).says(&["cannot list the databases", "+info"]);
+    let url = url.replace("//", "//reader:@");
+    let import = |flags: &[&str]| {
+        let arguments = [&["import", &url, "--keep-settings", "-o", "json"], flags].concat();
+        let mut command = mesh.command(&mesh.seeds(), &mesh.client, &arguments);
+        command.env("REDISCLI_AUTH", "secret");
+        finish(command, LIMIT)
+    };
+    import(&[]).ended(1).says(&["cannot list the databases", "+info"]);
+    assert_eq!(import(&["--database", "0"]).done().json()["copied"], 1);
+    run(&mut redis, &["ACL SETUSER reader +select"]);
+    import(&[]).ended(5).says(&["FUNCTION LIST", "--skip-functions"]);
+    assert_eq!(import(&["--skip-functions"]).done().json()["copied"], 4);
 }
 
 #[test]
@@ -110,11 +117,11 @@ fn the_urls_of_other_clients_work() {
         format!("valkey://default:a%2Fb%40c%3Fd%23e@127.0.0.1:{port}/2?protocol=3"),
         format!("redis://127.0.0.1:{port}?db=2&password=a/b%40c%3Fd%23e&socket_timeout=5"),
     ] {
-        let ran = mesh.cli(&["import", &url, "-o", "json"]).done();
+        let ran = mesh.admin(&["import", &url, "-o", "json"]).done();
         assert_eq!(ran.json()["copied"], 1, "{url}");
         assert_eq!(ran.err.contains("socket_timeout"), url.contains("socket_timeout"), "{}", ran.err);
     }
-    assert_eq!(value(&mesh, "k"), "two");
+    assert_eq!(mesh.cli(&["get", "k", "-n", "db2"]).done().out, "two");
     mesh.cli(&["import", "redis://127.0.0.1:70000"]).ended(2).says(&["port"]);
 }
 
@@ -176,7 +183,7 @@ const MODULE_KEY: &[u8] = b"REDIS0009\xfe\0\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91
 
 #[test]
 fn an_rdb_file_is_read_through_a_temporary_server() {
-    let mesh = one_node();
+    let mesh = finalized();
     let Some(server) = Redis::start("import", mesh.home(), &["--databases", "32"]) else { return };
     let mut redis = Client::connect(server.port);
     run(&mut redis, &["SET k saved EX 1000", "RPUSH list a b", "SELECT 20", "SET k twenty", "SAVE"]);
@@ -185,17 +192,16 @@ fn an_rdb_file_is_read_through_a_temporary_server() {
     let saved = std::fs::read(&file).unwrap();
     std::fs::create_dir(&temporary).unwrap();
     let import = |arguments: &[&str], variable: &str| {
-        let mut command = mesh.command(&mesh.seeds(), &mesh.admin, &[&["import"], arguments].concat());
+        let mut command =
+            mesh.command(&mesh.seeds(), &mesh.admin, &[&["import", "--keep-settings"], arguments].concat());
         command.env(variable, &temporary);
         finish(command, LIMIT)
     };
-    let report = import(&["dump.rdb", "-o", "json"], "TMPDIR").done().json();
+    let report = import(&["dump.rdb", "--database", "0", "-o", "json"], "TMPDIR").done().json();
     assert_eq!((&report["copied"], &report["left"]["databases"]), (&json!(2), &json!({ "20": 1 })), "{report}");
-    import(&["dump.rdb", "--all-databases"], "TMPDIR").done();
-    assert_eq!(
-        (value(&mesh, "k"), mesh.cli(&["get", "k", "-n", "db20"]).done().out),
-        ("saved".into(), "twenty".into())
-    );
+    import(&["dump.rdb"], "TMPDIR").done();
+    let found = Client::connect(resp::port(&mesh.nodes[0])).try_pipeline(&["GET k", "SELECT 20", "GET k"]).unwrap();
+    assert_eq!(found, ["saved", "+OK", "twenty"]);
     assert_eq!(std::fs::read(&file).unwrap(), saved);
 
     import(&["dump.rdb"], "PATH").ended(1).says(&["valkey-server is not in PATH", "install a redis-server"]);
@@ -236,7 +242,7 @@ fn an_aof_is_copied_with_all_its_writes_or_refused() {
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
     mesh.admin(&["upgrade", "finalize"]).done();
     for source in ["joined", "plain", "appendonlydir", "appendonlydir/appendonly.aof.manifest"] {
-        let report = mesh.admin(&["import", source]).done().out;
+        let report = mesh.admin(&["import", source, "--keep-settings"]).done().out;
         assert_eq!(ours.ask("MGET price session order"), "[new nil 7]", "{source}");
         assert_eq!(report.contains("tools"), source != "plain", "{report}");
         assert_eq!(ours.ask("FCALL one 0") == ":1", source != "plain", "{source}");
@@ -252,10 +258,10 @@ fn an_aof_is_copied_with_all_its_writes_or_refused() {
         mesh.cli(&["import", &format!("appendonlydir/appendonly.aof.2.{part}")]).ended(2).says(&["only one part"]);
     }
     assert_eq!(ours.ask("DBSIZE"), ":0");
-    assert!(mesh.cli(&["import", "x.1.base.rdb"]).done().out.contains("the writes after the last rewrite"));
-    ours.ask("FUNCTION FLUSH");
+    mesh.cli(&["import", "x.1.base.rdb"]).ended(2).says(&["later writes are missing"]);
     assert_eq!(ours.ask(&format!("FUNCTION LOAD `{}`", library.replace("tools", "rival"))), "rival");
-    mesh.admin(&["import", "joined", "--strict"]).ended(1).says(&["libraries of functions were skipped"]);
+    mesh.admin(&["import", "joined", "--keep-settings"]).ended(1).says(&["libraries of functions were skipped"]);
+    mesh.admin(&["import", "joined", "--keep-settings", "--skip-functions"]).done();
     for (name, content) in files {
         assert_eq!(std::fs::read(mesh.home().join(name)).unwrap(), content, "{name} is unchanged");
     }

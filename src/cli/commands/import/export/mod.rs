@@ -1,16 +1,18 @@
-//! `meshwork export`: copies the keys of the mesh into a running Redis. `commands` converts the values.
+//! `meshwork export`: copies the keys of the mesh into a running Redis. `commands` converts the values, and
+//! `stale_keys` does the deletes of `--replace`.
 
 mod commands;
+mod stale_keys;
 
 use super::address::Address;
 use super::connection::{Connection, Dialer, Replies};
-use super::database::MeshKeys;
+use super::database::{MeshKeys, first_key};
 use super::filter::KeyFilter;
-use super::pairing::{DatabaseMap, Pairing};
+use super::pairing::{self, DatabaseMap, Pairing, Scope};
 use super::report::{self, Keys};
 use super::sentinel::SentinelArgs;
 use super::stored::{self, Stored};
-use super::survey::{Left, Scope, Survey};
+use super::survey::{Left, Survey};
 use super::tls::TlsArgs;
 use super::wire::{List, Pipeline};
 use super::{Server, verify};
@@ -23,11 +25,10 @@ use bytes::Bytes;
 use clap::Args;
 use commands::KeyCommands;
 use futures_util::{StreamExt, stream};
-use meshwork_admin::manage::namespaces;
-use meshwork_client::{ErrorKind, Mesh};
+use meshwork_client::{ErrorKind, Mesh, NamespaceSettings};
 use meshwork_core::time::Wall;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The number of reads in flight.
@@ -36,22 +37,24 @@ const CONCURRENT_READS: usize = 64;
 const PIPELINE_BYTES: usize = 4 << 20;
 /// The size limit of a reply.
 const REPLY_MAX: usize = 4096;
+/// The namespaces of scripts and functions, which hold no keys of clients.
+const CODE_NAMESPACES: [&str; 3] = ["redis-scripts", "redis-loaded-scripts", "redis-functions"];
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// The server or its Sentinel, as redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB, with rediss:// for TLS. The
-    /// password can also be in REDISCLI_AUTH
+    /// The server or its Sentinel, as redis://HOST:PORT, with rediss:// for TLS. All databases are copied, unless the
+    /// URL ends with /DB. Put the password into REDISCLI_AUTH
     #[arg(value_name = "URL")]
     target: String,
-    /// The namespace to read [default: the one that Redis clients find as the URL's database]
+    /// Copy only this namespace, into the URL's database or else database 0
     #[arg(short, long, value_name = "NAME")]
     namespace: Option<String>,
     #[command(flatten)]
     filter: KeyFilter,
-    /// Copy each database of the mesh into the database with its number
+    /// Copy all databases, and leave out the namespaces that are no database
     #[arg(long)]
     all_databases: bool,
-    /// Accept a Redis that has data, and overwrite its keys and libraries of the same names
+    /// Accept a Redis that has data. Its keys and libraries are overwritten, and keys that the mesh lacks are deleted
     #[arg(long)]
     replace: bool,
     /// Compare the mesh with Redis by value and expiry, name the keys that differ, and write nothing
@@ -74,6 +77,8 @@ struct Exported {
     namespace: String,
     database: u32,
     copied: u64,
+    /// The keys that `--replace` has deleted in Redis.
+    deleted: u64,
 }
 
 /// The object of `-o json`.
@@ -96,8 +101,11 @@ impl Report {
         let types = self.types.iter().map(|(name, count)| format!("{count} {name}")).collect::<Vec<_>>().join(", ");
         let mut rows =
             vec![("copied", format!("{} keys{}{types}", self.copied, if types.is_empty() { "" } else { ": " }))];
-        for Exported { namespace, database, copied } in &self.databases {
+        for Exported { namespace, database, copied, .. } in &self.databases {
             rows.push(("", format!("{copied} keys from {namespace} into database {database}")));
+        }
+        for Exported { database, deleted, .. } in self.databases.iter().filter(|it| it.deleted > 0) {
+            rows.push(("deleted", format!("{deleted} keys in database {database} that the mesh lacks")));
         }
         rows.extend((self.libraries > 0).then(|| ("libraries", self.libraries.to_string())));
         rows.extend(self.failed.iter().map(|(why, keys)| ("failed", format!("{}: {why}", keys.examples()))));
@@ -109,35 +117,33 @@ impl Report {
 
 /// `meshwork export`.
 pub(crate) async fn run(args: ExportArgs, output: Output) -> Result<(), Failure> {
-    let (begun, address) = (Instant::now(), Address::of_url(&args.target, args.all_databases, output)?);
-    let mesh = connect::connect(&args.client).await?;
-    let (map, database) = (DatabaseMap::of(&mesh).await?, address.database.unwrap_or(0));
-    let Some(namespace) = args.namespace.clone().or_else(|| map.get(database).map(str::to_owned)) else {
-        return Err(Failure::usage(format!("the mesh has no database {database}")).next("name a namespace with -n"));
-    };
-    namespaces::one(&mesh, &namespace).await.map_err(|error| match error {
-        meshwork_admin::Error::NotFound { .. } => {
-            Failure::from(error).next("name one of `meshwork namespace list` with -n")
-        }
-        other => other.into(),
-    })?;
-    let filter = args.filter.clone();
-    let pairing = Pairing { filter, namespace, has_all: args.all_databases, map };
+    let (begun, address) = (Instant::now(), Address::of_url(&args.target, output)?);
+    // Here the namespace is the source, so `-n` chooses to leave the other namespaces.
+    let database = address.database.or(args.namespace.as_ref().map(|_| 0));
+    let scope = Scope::of(database, false, args.all_databases)?;
+    let pairing = Pairing { filter: args.filter.clone(), scope, namespace: args.namespace.clone() };
+    let mesh = pairing::connect(&args.client).await?;
+    let map = DatabaseMap::of(&mesh).await?;
+    let first = scope.database().unwrap_or(0);
+    let settings = map.require(&pairing.namespace_of(&map, first)?);
+    let settings = settings.map_err(|missing| missing.next("name one of `meshwork namespace list` with -n"))?;
+    let databases = if scope.database().is_some() { [(first, settings)].into() } else { pairing.existing(&map) };
+    let others = other_namespaces(&mesh, &pairing, &map, &databases).await?;
     let Server { address, dialer, sentinel } =
         Server::find(address, &args.sentinel, &args.tls, args.wait, output).await?;
-    let scope = Scope { cluster: false, database: (!args.all_databases).then_some(database) };
-    let survey = Survey::of(&dialer, &address.endpoint, scope).await?;
+    let survey = Survey::of(&dialer, &address.endpoint, Scope::Named(first), &pairing.filter).await?;
     if survey.is_cluster {
         let what = format!("Redis at {} is a node of a cluster, which export cannot write to", address.endpoint);
         return Err(Failure::usage(what).next("export to a single Redis, and use `redis-cli --cluster import`"));
     }
     if args.verify {
-        return verify::run(&pairing, &mesh, &dialer, survey, true, output).await?.print(output);
+        let numbers = databases.into_keys().collect();
+        return verify::run((&mesh, &pairing), (&dialer, survey), numbers, true, output).await?.print(output);
     }
-    let numbers = if args.all_databases { pairing.existing(&mesh).await? } else { [database].into() };
-    let mut export =
-        Export { mesh: &mesh, pairing: &pairing, dialer: dialer.writing(), report: Report::default(), output };
-    export.run(&address, &numbers, args.replace).await?;
+    let mut report = Report { left: report::left(&Left::of(&pairing.filter)), ..Report::default() };
+    report.left.extend((!others.is_empty()).then(|| format!("the namespaces {}", others.join(", "))));
+    let mut export = Export { mesh: &mesh, pairing: &pairing, dialer: dialer.writing(), report, output };
+    export.run(&address, &databases, args.replace).await?;
     if let Some(sentinel) = sentinel {
         sentinel.check().await?;
     }
@@ -148,7 +154,37 @@ pub(crate) async fn run(args: ExportArgs, output: Output) -> Result<(), Failure>
         return Ok(());
     }
     Err(Failure::new(Exit::Failed, "Redis lacks the keys of the lines `failed`")
-        .next("remove the causes, and run the export again with --replace"))
+        .next("remove the causes or add --skip or --skip-functions, and run the export again with --replace"))
+}
+
+/// The databases to copy, with their namespaces.
+type Databases<'m> = BTreeMap<u32, &'m NamespaceSettings>;
+
+/// The namespaces that are not copied. It fails if one has keys, unless the user chose to leave it.
+async fn other_namespaces<'m>(
+    mesh: &Mesh,
+    pairing: &Pairing,
+    map: &'m DatabaseMap,
+    copied: &Databases<'_>,
+) -> Result<Vec<&'m str>, Failure> {
+    let is_copied = |name: &str| CODE_NAMESPACES.contains(&name) || copied.values().any(|it| it.name == name);
+    let mut names = Vec::new();
+    for other @ NamespaceSettings { name, .. } in map.namespaces.iter().filter(|it| !is_copied(&it.name)) {
+        if pairing.scope != Scope::Used {
+            names.push(name.as_str());
+            continue;
+        }
+        let has = match first_key(mesh, other, &pairing.filter).await {
+            Ok(None) => continue,
+            Ok(Some(_)) => "has",
+            Err(failure) if failure.exit == Exit::Refused => "may have",
+            Err(failure) => return Err(failure),
+        };
+        let what = format!("the namespace {name} {has} keys, but is no database, so it has no place in Redis");
+        return Err(Failure::new(Exit::Refused, what)
+            .next(format!("add --all-databases to copy only the databases; -n {name} copies that namespace alone")));
+    }
+    Ok(names)
 }
 
 struct Export<'a> {
@@ -168,21 +204,20 @@ struct Batch {
 }
 
 impl Export<'_> {
-    async fn run(&mut self, address: &Address, numbers: &BTreeSet<u32>, replaces: bool) -> Result<(), Failure> {
+    async fn run(&mut self, address: &Address, databases: &Databases<'_>, replaces: bool) -> Result<(), Failure> {
         let (mut control, mut connections) = (self.dialer.connect(&address.endpoint).await?, Vec::new());
         // All databases are checked before the first write.
-        for number in numbers {
+        for (number, settings) in databases {
             let mut connection = self.dialer.connect(&address.endpoint).await?;
             connection.select(*number).await?;
             let keys: u64 = connection.require(&["DBSIZE"]).await?.parsed().unwrap_or_default();
             if keys > 0 && !replaces {
                 let what = format!("database {number} of Redis at {} has {keys} keys", address.endpoint);
                 return Err(Failure::new(Exit::Refused, what).next(
-                    "use an empty database; --replace overwrites the keys that the mesh has too, and keeps those that \
-                     clients have deleted in the mesh",
+                    "use an empty database, or add --replace to overwrite its keys and delete those that the mesh lacks",
                 ));
             }
-            connections.push((*number, connection));
+            connections.push((*number, *settings, connection));
         }
         let version = control.info("server", "redis_version").await?;
         let has_stream_counts = version.and_then(|it| it.split('.').next()?.parse::<u32>().ok()) >= Some(7);
@@ -191,13 +226,20 @@ impl Export<'_> {
             return Err(Failure::new(Exit::Refused, "Redis does not show its evictions, so keys could be lost unseen")
                 .next("allow `+info` for this user"));
         }
-        self.copy_libraries(&mut control, replaces).await?;
-        for (database, mut connection) in connections {
-            let (namespace, before) = (self.pairing.namespace_of(database)?, self.report.copied);
-            self.copy(&namespace, &mut connection, has_stream_counts).await?;
-            self.report.databases.push(Exported { namespace, database, copied: self.report.copied - before });
+        if !self.pairing.filter.skip_functions {
+            self.copy_libraries(&mut control, replaces).await?;
         }
-        self.name_left().await?;
+        for (database, settings, mut connection) in connections {
+            let (mut target, before) = (Target::new(self.mesh, settings, false, true), self.report.copied);
+            target.finds_single_copies = true;
+            // The deletes come first, because they free memory.
+            let filter = &self.pairing.filter;
+            let deleted =
+                if replaces { stale_keys::delete(&target, &mut connection, filter, self.output).await? } else { 0 };
+            self.copy(&target, &mut connection, has_stream_counts).await?;
+            let (namespace, copied) = (settings.name.clone(), self.report.copied - before);
+            self.report.databases.push(Exported { namespace, database, copied, deleted });
+        }
         if control.info("stats", "evicted_keys").await? != evicted {
             return Err(Failure::new(Exit::Failed, "Redis has evicted keys during the export")
                 .next("raise its maxmemory, and run the export again with --replace"));
@@ -205,21 +247,12 @@ impl Export<'_> {
         Ok(())
     }
 
-    /// Names the skipped patterns, and the other databases of the mesh.
-    async fn name_left(&mut self) -> Result<(), Failure> {
-        let copied = |name: &String| self.report.databases.iter().any(|it| it.namespace == *name);
-        let names = namespaces::all(self.mesh).await?.into_iter().map(|it| it.name);
-        let left: Vec<_> = names.filter(|name| self.pairing.map.contains(name) && !copied(name)).collect();
-        let skipped = Left { patterns: self.pairing.filter.skipped.clone(), ..Left::default() };
-        self.report.left.extend(report::left(&skipped));
-        if !left.is_empty() {
-            self.report.left.push(format!("the namespaces {}: add --all-databases to copy them", left.join(", ")));
-        }
-        Ok(())
-    }
-
     async fn copy_libraries(&mut self, connection: &mut Connection, replaces: bool) -> Result<(), Failure> {
         let texts = match meshwork_gateway::export_libraries(self.mesh).await {
+            Err(error) if *error.kind() == ErrorKind::Denied && !self.pairing.is_partial() => {
+                return Err(Failure::new(Exit::Refused, "this certificate may not read the libraries of functions")
+                    .next("use an administrator's certificate, or add --skip-functions"));
+            }
             Err(error) if *error.kind() == ErrorKind::Denied => {
                 self.report.left.push("the libraries of functions: use an administrator's certificate".to_owned());
                 return Ok(());
@@ -241,10 +274,12 @@ impl Export<'_> {
         Ok(())
     }
 
-    async fn copy(&mut self, name: &str, connection: &mut Connection, has_stream_counts: bool) -> Result<(), Failure> {
-        let mut target = Target::new(self.mesh, &namespaces::one(self.mesh, name).await?, false, true);
-        target.finds_single_copies = true;
-        let target = &target;
+    async fn copy(
+        &mut self,
+        target: &Target,
+        connection: &mut Connection,
+        has_stream_counts: bool,
+    ) -> Result<(), Failure> {
         let count = if self.pairing.filter.admits_all() { target.namespace.count().await.ok() } else { None };
         let (bar, mut scan, mut batch) = (self.output.progress_of_keys(count), MeshKeys::new(target), Batch::default());
         while let Some(keys) = scan.next(target, &self.pairing.filter).await? {

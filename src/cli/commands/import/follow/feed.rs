@@ -3,7 +3,7 @@
 //! A feed has its own thread and never waits for the mesh, so a slow mesh does not fill the source's memory.
 
 use super::super::address::Endpoint;
-use super::super::connection::Dialer;
+use super::super::connection::{Dialer, restarted};
 use super::backlog::{SharedBacklog, too_fast};
 use super::{notifications, replica};
 use crate::error::{Exit, Failure};
@@ -74,6 +74,9 @@ impl Feed {
             if is_replica && complete_until.is_none() {
                 self.output.say(format!("cannot attach to {server} as a replica: {why}"));
                 is_replica = false;
+            } else if complete_until.is_some() && !self.dialer.detects_restarts(server) {
+                // Each restart breaks this connection, so an unbroken one proves that there was none.
+                return Err(restarted(server, &format!("has dropped the import ({why}) and shows no run_id in INFO")));
             } else if broken_since.is_none() || broken_since < complete_until {
                 self.output.say(format!("lost the connection to {server}: {why}; retrying for {:?}", self.wait));
                 broken_since = Some(Instant::now());

@@ -8,10 +8,11 @@ use super::super::address::Address;
 use super::super::connection::Dialer;
 use super::super::database::{self, Database, MeshKeys};
 use super::super::destination::{Destination, WriteMode};
-use super::super::pairing::Pairing;
+use super::super::pairing::{DatabaseMap, Pairing, Scope};
+use super::super::placement::Placer;
 use super::super::report::{Report, printable};
 use super::super::source::{TYPE_CHANGED, Type};
-use super::super::survey::{Left, Survey};
+use super::super::survey::Survey;
 use super::super::verify::Comparison;
 use super::backlog::{Cause, SharedBacklog};
 use super::large::ELEMENTS_MAX;
@@ -20,8 +21,8 @@ use super::silent_writes::SilentWrites;
 use super::status::Status;
 use crate::error::{Exit, Failure};
 use bytes::Bytes;
-use meshwork_client::Mesh;
-use std::collections::BTreeMap;
+use meshwork_client::{Mesh, NamespaceSettings};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// The shortest round, so that a hot key does not keep the source busy.
@@ -32,6 +33,7 @@ pub(super) struct Mirror<'a> {
     pub(super) args: &'a ImportArgs,
     pub(super) mesh: &'a Mesh,
     pub(super) pairing: &'a Pairing,
+    pub(super) placer: Placer<'a>,
     pub(super) address: &'a Address,
     pub(super) dialer: &'a Dialer,
     pub(super) survey: &'a Survey,
@@ -49,53 +51,72 @@ pub(super) struct Mirror<'a> {
 impl Mirror<'_> {
     /// Opens databases, and checks that their namespaces may become copies of them.
     async fn open(&mut self, numbers: impl IntoIterator<Item = u32>) -> Result<(), Failure> {
-        let mut occupied = Vec::new();
-        for number in numbers {
-            if self.databases.contains_key(&number) {
-                continue;
-            }
-            let (filter, output) = (&self.pairing.filter, self.status.output);
-            self.pairing.check_selectable(number)?;
-            let creates = self.args.all_databases && number != 0;
-            let mode = WriteMode { creates, follows: true, replaces: self.args.follow.replace, ..WriteMode::default() };
-            let destination =
-                Destination::open(self.mesh, (self.pairing, number), mode, &mut self.report, output).await?;
-            let mut database = Database::open(destination, (self.dialer, self.survey), number, filter).await?;
-            database.sources.iter_mut().for_each(|source| source.follows(ELEMENTS_MAX));
-            let (name, target) = (self.pairing.namespace_of(number)?, database.destination.target());
-            if target.ttl(None).is_some() {
-                let what = format!("the namespace {name} has a ttl_max, so its keys could expire before the switch");
-                return Err(Failure::new(Exit::Refused, what).next("remove that limit until after the switch"));
-            }
-            OtherWriters { target: target.clone(), filter: filter.clone(), backlog: self.backlog.clone(), output }
-                .start()
-                .await;
-            let mut scan = MeshKeys::new(target);
-            while !mode.replaces
-                && let Some(keys) = scan.next(target, filter).await?
-            {
-                if let Some(key) = keys.first() {
-                    occupied.push(format!("the namespace {name} has keys, such as {}", printable(key)));
-                    break;
-                }
-            }
-            self.databases.insert(number, database);
-        }
-        if occupied.is_empty() {
+        let numbers = Vec::from_iter(numbers.into_iter().filter(|number| !self.databases.contains_key(number)));
+        if numbers.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(Exit::Refused, occupied.join("; ")).next(
-            "use empty namespaces, or add --replace to overwrite these keys and delete those that the source lacks; \
-             that deletes all keys of a namespace whose database is empty in the source",
-        ))
+        let plan = self.placer.plan(numbers).await?;
+        if let Some(limited) = plan.iter().find(|it| it.settings.ttl_max.is_some()) {
+            let name = &limited.settings.name;
+            let what = format!("the namespace {name} has a ttl_max, so its keys could expire before the switch");
+            return Err(Failure::new(Exit::Refused, what).next("remove that limit until after the switch"));
+        }
+        self.check_empty(plan.iter().filter_map(|it| it.before.as_ref())).await?;
+        self.placer.apply(&plan, &mut self.report).await?;
+        let (filter, output) = (&self.pairing.filter, self.status.output);
+        for placement in &plan {
+            let mode = WriteMode { follows: true, replaces: self.args.follow.replace, ..WriteMode::default() };
+            let destination = Destination::open(self.mesh, placement.settings.clone(), mode).await?;
+            let (number, target) = (placement.database, destination.target().clone());
+            let mut database = Database::open(destination, (self.dialer, self.survey), number, filter).await?;
+            database.sources.iter_mut().for_each(|source| source.follows(ELEMENTS_MAX));
+            OtherWriters { target, filter: filter.clone(), backlog: self.backlog.clone(), output }.start().await;
+            self.databases.insert(number, database);
+        }
+        // A client may have written before the watch began.
+        self.check_empty(plan.iter().map(|it| &it.settings)).await
+    }
+
+    /// Names the namespaces that have keys; `None` if all are empty.
+    async fn occupied(&self, all: impl Iterator<Item = &NamespaceSettings>) -> Result<Option<String>, Failure> {
+        let mut occupied = Vec::new();
+        for settings in all {
+            if let Some(key) = database::first_key(self.mesh, settings, &self.pairing.filter).await? {
+                occupied.push(format!("the namespace {} has keys, such as {}", settings.name, printable(&key)));
+            }
+        }
+        Ok((!occupied.is_empty()).then(|| occupied.join("; ")))
+    }
+
+    /// Fails if a namespace has keys, unless the user gave `--replace`.
+    async fn check_empty(&self, all: impl Iterator<Item = &NamespaceSettings>) -> Result<(), Failure> {
+        let occupied = if self.args.follow.replace { None } else { self.occupied(all).await? };
+        let next = "use empty namespaces, or add --replace to overwrite these keys and delete those that the source \
+                    lacks; that deletes all keys of a namespace whose database is empty in the source";
+        occupied.map_or(Ok(()), |what| Err(Failure::new(Exit::Refused, what).next(next)))
+    }
+
+    /// Fails if `--replace` meets keys in a database that is empty in the source. They may be those of an earlier
+    /// import, which must go, or those of another program, which must stay.
+    async fn check_unpaired(&self, paired: &BTreeSet<u32>) -> Result<(), Failure> {
+        let map = DatabaseMap::of(self.mesh).await?;
+        let others = self.pairing.existing(&map).into_iter().filter(|(number, _)| !paired.contains(number));
+        let Some(occupied) = self.occupied(others.map(|(_, settings)| settings)).await? else { return Ok(()) };
+        Err(Failure::new(Exit::Refused, format!("{occupied}, but the source has none there"))
+            .next("add --all-databases to delete these keys, or name one database with /DB in the URL to keep them"))
     }
 
     /// Opens the databases that the source has now, and copies its functions.
     pub(super) async fn refresh(&mut self) -> Result<(), Failure> {
-        let survey = Survey::of(self.dialer, &self.address.endpoint, self.args.scope(self.address)).await?;
+        let Pairing { scope, filter, .. } = self.pairing;
+        let survey = Survey::of(self.dialer, &self.address.endpoint, *scope, filter).await?;
+        survey.check_functions(self.pairing)?;
         let numbers = database::numbers(self.pairing, self.mesh, &survey).await?;
+        if self.databases.is_empty() && self.args.follow.replace && *scope == Scope::Used && !survey.is_cluster {
+            self.check_unpaired(&numbers).await?;
+        }
         self.open(numbers).await?;
-        self.report.left = Left { patterns: self.pairing.filter.skipped.clone(), ..survey.left };
+        self.report.left = survey.left;
         let texts: Vec<_>;
         (self.report.libraries, texts) = survey.libraries.into_iter().unzip();
         if texts.is_empty() {
@@ -103,7 +124,7 @@ impl Mirror<'_> {
         }
         meshwork_gateway::import_libraries(self.mesh, &texts, false, false).await.map_err(|why| {
             Failure::new(Exit::Failed, format!("cannot copy the libraries of functions: {why}"))
-                .next("use an administrator's certificate, or leave them out with a Redis user that has `-function`")
+                .next("use an administrator's certificate, or add --skip-functions")
         })
     }
 

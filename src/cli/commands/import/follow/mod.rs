@@ -57,7 +57,7 @@ const SILENT_WRITES_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub(super) struct FollowArgs {
     /// After the copy, keep copying the keys that change, and show the lag. Ctrl-C starts the switch; the exit code 0
-    /// means that the mesh has every write, except for the databases and keys that the report names as `left`
+    /// means that the mesh has every write, except for the databases and keys that you have left out
     #[arg(long, conflicts_with_all = ["keep", "dry_run"])]
     pub(super) follow: bool,
     /// With --follow, overwrite existing keys in the namespace. Keys missing from the source are deleted
@@ -80,12 +80,10 @@ pub(super) async fn run(
     Server { ref address, dialer, sentinel }: Server,
     output: Output,
 ) -> Result<(), Failure> {
-    let scope = args.scope(address);
-    let survey = &Survey::of(&dialer, &address.endpoint, scope).await?;
-    if survey.is_cluster && !args.cluster {
-        return Err(Failure::usage("the source is a node of a cluster").next("add --cluster to follow all primaries"));
-    }
-    report::left(&survey.left).iter().for_each(|text| output.say(format!("warning: not copied: {text}")));
+    let scope = pairing.scope;
+    let survey = &Survey::of(&dialer, &address.endpoint, scope, &pairing.filter).await?;
+    report::left(&survey.left).iter().for_each(|text| output.say(format!("not copied: {text}")));
+    let placer = args.placer((mesh, pairing), (&dialer, survey), output).await?;
     let dialer = &dialer.reconnecting();
     let failovers = Failovers::new((dialer, &address.endpoint), sentinel.as_ref(), args.follow.pause.is_some(), output);
     let failovers = (!survey.is_cluster).then_some(&failovers);
@@ -97,12 +95,13 @@ pub(super) async fn run(
         None => None,
     };
     let (servers, bytes_max) = (survey.servers(), args.follow.backlog_max);
-    let backlog = &SharedBacklog::new(servers.len(), scope.database, pairing.filter.clone(), bytes_max);
+    let backlog = &SharedBacklog::new(servers.len(), scope.database(), pairing.filter.clone(), bytes_max);
     let (status, databases, report) = (&Status::new(output), BTreeMap::new(), Report::default());
     let mut mirror = Mirror {
         args,
         mesh,
         pairing,
+        placer,
         address,
         dialer,
         survey,
@@ -115,7 +114,9 @@ pub(super) async fn run(
         deleted: BTreeMap::new(),
     };
     mirror.refresh().await?;
-    let topology = Topology::record((mesh, pairing), (dialer, survey), failovers).await;
+    let only =
+        scope.database().map(|number| mirror.databases[&number].destination.target().namespace.name().to_owned());
+    let topology = Topology::record((mesh, only), (dialer, survey), failovers).await;
     for (index, server) in servers.into_iter().cloned().enumerate() {
         let (dialer, backlog) = (dialer.clone(), backlog.clone());
         Feed { index, server, dialer, backlog, unread_max: bytes_max / 2, wait: args.wait, output }.start();

@@ -14,8 +14,6 @@ use std::{cell::Cell, convert::Infallible, time::Instant};
 
 /// A longer message is about a key that the mesh cannot store.
 const MESSAGE_MAX: usize = 4096;
-/// The classes of events for all types that can be copied.
-const CLASSES: &str = "g$lshzxet";
 
 fn unusable(server: &Endpoint, why: &str, next: &str) -> Failure {
     let what = format!("cannot follow the keyspace notifications of Redis at {server}: {why}");
@@ -26,9 +24,8 @@ fn unusable(server: &Endpoint, why: &str, next: &str) -> Failure {
 pub(super) async fn check_setting(connection: &mut Connection, server: &Endpoint) -> Result<bool, Failure> {
     let setting = connection.query(&["CONFIG", "GET", "notify-keyspace-events"]).await?.ok();
     match setting.and_then(|reply| reply.get("notify-keyspace-events")?.parsed::<String>()) {
-        Some(on) if on.contains('E') && (on.contains('A') || CLASSES.chars().all(|class| on.contains(class))) => {
-            Ok(true)
-        }
+        // Only `A` also shows the keys of types that cannot be copied, which must fail the switch.
+        Some(on) if on.contains('E') && on.contains('A') => Ok(true),
         Some(on) => {
             let next = format!("set it to {on}EA, with CONFIG SET or in the parameters of your service");
             Err(unusable(server, &format!("notify-keyspace-events is {on:?}"), &next))

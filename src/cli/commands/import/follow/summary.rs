@@ -26,6 +26,7 @@ pub(super) struct Summary {
     #[serde(skip)]
     replaces: bool,
     created: Vec<String>,
+    settings: Vec<String>,
     libraries: BTreeSet<String>,
     left: Left,
     pub(super) comparison: Option<Comparison>,
@@ -37,7 +38,7 @@ impl Summary {
         let (mut backlog, full_copies) = (mirror.backlog.lock(), mirror.full_copies);
         let servers = mirror.survey.servers().into_iter().map(ToString::to_string);
         let (followed, resumes) = (servers.zip(backlog.feeds.iter().map(|feed| feed.way)).collect(), backlog.resumes);
-        let report::Report { copied, created, libraries, left, .. } = mirror.report;
+        let report::Report { copied, created, settings, libraries, left, .. } = mirror.report;
         let deleted = mirror.deleted;
         Self {
             followed,
@@ -49,6 +50,7 @@ impl Summary {
             replaces: mirror.args.follow.replace,
             other_writes: std::mem::take(&mut backlog.other_writes),
             created,
+            settings,
             libraries,
             left,
             comparison,

@@ -2,7 +2,6 @@
 
 use super::super::address::Endpoint;
 use super::super::connection::Dialer;
-use super::super::pairing::Pairing;
 use super::super::survey::Survey;
 use super::backlog::SharedBacklog;
 use super::failover::Failovers;
@@ -18,12 +17,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The incarnation and the evictions of each owner; `None` if one does not answer.
 type Nodes = Option<BTreeMap<String, (Hlc, u64)>>;
 
-async fn nodes(pairing: &Pairing, mesh: &Mesh) -> Nodes {
+async fn nodes(namespace: Option<&str>, mesh: &Mesh) -> Nodes {
     let owners = rpc::status(mesh).await.ok()?.members.into_iter().filter(|it| it.partitions > 0).collect();
     let node = |member: members::MemberReport| {
         let figures = member.reported.ok()?.namespaces?;
         // The figures without a name are the sum of the namespaces that have none of their own.
-        let written = figures.iter().filter(|it| pairing.has_all || it.name.is_empty() || it.name == pairing.namespace);
+        let written = figures.iter().filter(|it| it.name.is_empty() || namespace.is_none_or(|name| it.name == name));
         Some((member.observed.name, (member.observed.incarnation, written.map(|it| it.evictions).sum())))
     };
     members::ask(mesh, owners).await.into_iter().map(node).collect()
@@ -40,7 +39,8 @@ pub(super) fn check_role(server: &Endpoint, role: Option<&str>) -> Result<(), Fa
 
 /// Both sides as they were before the copy.
 pub(super) struct Topology<'a> {
-    pairing: &'a Pairing,
+    /// The only namespace of the import; `None` if there may be several.
+    namespace: Option<String>,
     mesh: &'a Mesh,
     dialer: &'a Dialer,
     survey: &'a Survey,
@@ -51,11 +51,12 @@ pub(super) struct Topology<'a> {
 
 impl<'a> Topology<'a> {
     pub(super) async fn record(
-        (mesh, pairing): (&'a Mesh, &'a Pairing),
+        (mesh, namespace): (&'a Mesh, Option<String>),
         (dialer, survey): (&'a Dialer, &'a Survey),
         failovers: Option<&'a Failovers<'a>>,
     ) -> Self {
-        Self { pairing, mesh, dialer, survey, failovers, nodes: nodes(pairing, mesh).await }
+        let nodes = nodes(namespace.as_deref(), mesh).await;
+        Self { namespace, mesh, dialer, survey, failovers, nodes }
     }
 
     pub(super) async fn check_source(&self) -> Result<(), Failure> {
@@ -72,7 +73,7 @@ impl<'a> Topology<'a> {
     pub(super) async fn check_mesh(&self, backlog: &SharedBacklog) {
         let doubt = "a node of the mesh has evicted keys, started, or not answered";
         let is_known = backlog.lock().doubts.contains(doubt);
-        if !is_known && (self.nodes.is_none() || self.nodes != nodes(self.pairing, self.mesh).await) {
+        if !is_known && (self.nodes.is_none() || self.nodes != nodes(self.namespace.as_deref(), self.mesh).await) {
             backlog.lock().doubts.insert(doubt.to_owned());
         }
     }

@@ -84,7 +84,7 @@ impl Source {
         let mut batch =
             vec![(key.clone(), KeyContent::Value { kind, parts, expires: None, fields_expire: Vec::new() })];
         if !is_empty {
-            self.read_field_expiries(&mut batch).await?;
+            self.read_element_expiries(&mut batch).await?;
         }
         Ok(batch.pop().map(|(_, found)| NamedElements { found, gone }))
     }

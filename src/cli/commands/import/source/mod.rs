@@ -55,6 +55,7 @@ pub(super) const MOVED: &str = "its slot is on another node of the cluster";
 pub(super) const ELEMENT_TOO_LONG: &str = "an element is longer than the namespace allows (value_max)";
 pub(super) const TYPE_CHANGED: &str = "its type changed while it was read: run the import again";
 const TOO_LONG: &str = "the value is longer than the namespace allows (value_max)";
+const MEMBERS_EXPIRE: &str = "members of the set expire, which the mesh does not support";
 /// A longer TTL is treated as no expiry.
 const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
@@ -81,7 +82,11 @@ impl Type {
             b"zset" => Ok(Self::SortedSet),
             b"list" => Ok(Self::List),
             b"stream" => Ok(Self::Stream),
-            _ => Err("types of Redis modules are not supported"),
+            b"array" => Err("the mesh lacks the type array"),
+            b"bitmap" => Err("the mesh lacks the type bitmap, and has bitmaps only as strings"),
+            b"pathhash" => Err("the mesh lacks the type pathhash"),
+            b"vectorset" => Err("the mesh lacks the type vectorset"),
+            _ => Err("the mesh lacks its type, which comes from a module or a newer server"),
         }
     }
 
@@ -188,6 +193,8 @@ pub(super) struct Source {
     listed: VecDeque<ScannedKey>,
     /// `false` once the server has refused `HPTTL`, as Redis before 7.4 does.
     has_field_expiry: bool,
+    /// `false` once the server has refused `SPTTL`, as Redis before 8.12 does.
+    has_member_expiry: bool,
 }
 
 /// A batch of keys with their contents.
@@ -215,6 +222,7 @@ impl Source {
             named: Vec::new(),
             listed,
             has_field_expiry: true,
+            has_member_expiry: true,
         })
     }
 
@@ -284,7 +292,12 @@ impl Source {
             together.extend(self.listed.pop_front());
         }
         batch.extend(self.read(&together).await?);
-        self.read_field_expiries(&mut batch).await?;
+        self.read_element_expiries(&mut batch).await?;
+        for (_, content) in &mut batch {
+            if matches!(content, KeyContent::Value { kind: Type::Set, parts, .. } if parts.is_empty()) {
+                *content = KeyContent::Gone;
+            }
+        }
         Ok(Some(batch))
     }
 
@@ -424,45 +437,66 @@ impl Source {
         self.connection.ask(&pipeline, read).await
     }
 
-    /// Adds the expiries of fields to the hashes in `batch`, if the server has such expiries.
-    async fn read_field_expiries(&mut self, batch: &mut Batch) -> Result<(), Failure> {
-        if !self.has_field_expiry {
-            return Ok(());
+    /// Adds the expiries of fields to the hashes in `batch`, and skips the sets with expiring members.
+    async fn read_element_expiries(&mut self, batch: &mut Batch) -> Result<(), Failure> {
+        if self.has_field_expiry {
+            self.has_field_expiry = self.read_expiries_of(Type::Hash, batch).await?;
         }
-        let (mut pipeline, mut hashes) = (Pipeline::default(), Vec::new());
+        if self.has_member_expiry {
+            self.has_member_expiry = self.read_expiries_of(Type::Set, batch).await?;
+        }
+        Ok(())
+    }
+
+    /// Does that for the hashes or for the sets. Returns `false` if the server has no such expiries.
+    async fn read_expiries_of(&mut self, wanted: Type, batch: &mut Batch) -> Result<bool, Failure> {
+        let (command, word, step) = if wanted == Type::Hash { ("HPTTL", "FIELDS", 2) } else { ("SPTTL", "MEMBERS", 1) };
+        let (mut pipeline, mut asked) = (Pipeline::default(), Vec::new());
         for (key, content) in batch {
-            let KeyContent::Value { kind: Type::Hash, parts, .. } = &*content else { continue };
-            let count = (parts.len() / 2).to_string();
-            let (start, fields) = ([b"HPTTL", &key[..], b"FIELDS", count.as_bytes()], parts.iter().step_by(2));
-            pipeline.add(&start.into_iter().chain(fields.map(|field| &field[..])).collect::<Vec<_>>());
-            hashes.push(content);
+            let parts = match &*content {
+                KeyContent::Value { kind, parts, .. } if *kind == wanted => parts,
+                _ => continue,
+            };
+            let count = (parts.len() / step).to_string();
+            let start = [command.as_bytes(), &key[..], word.as_bytes(), count.as_bytes()];
+            pipeline
+                .add(&start.into_iter().chain(parts.iter().step_by(step).map(|name| &name[..])).collect::<Vec<_>>());
+            asked.push(content);
         }
         let read = async |replies: &mut Replies| {
             let mut all = Vec::new();
             for _ in 0..pipeline.commands() {
                 all.push(match replies.next(TEXT_MAX).await? {
-                    Reply::List(length) => Ok(field_expiries(replies, length).await?),
+                    Reply::List(length) => Ok(element_ttls(replies, length, command).await?),
                     Reply::Refused(reason) => Err(reason),
-                    _ => return Err(malformed("HPTTL")),
+                    _ => return Err(malformed(command)),
                 });
             }
             Ok(all)
         };
-        for (content, reply) in hashes.into_iter().zip(self.connection.ask(&pipeline, read).await?) {
+        for (content, reply) in asked.into_iter().zip(self.connection.ask(&pipeline, read).await?) {
             let KeyContent::Value { parts, fields_expire, .. } = &mut *content else { continue };
             match reply {
                 // Early versions of Redis 7.4 return an empty array for a missing key.
-                Ok(expiries) if expiries.is_empty() => *content = KeyContent::Gone,
-                Ok(expiries) if expiries.len() != parts.len() / 2 => {
-                    return Err(self.connection.failure(&malformed("HPTTL")));
+                Ok(ttls) if ttls.is_empty() => *content = KeyContent::Gone,
+                Ok(ttls) if ttls.len() != parts.len() / step => {
+                    return Err(self.connection.failure(&malformed(command)));
                 }
-                Ok(expiries) if expiries.iter().any(Option::is_some) => *fields_expire = expiries,
-                Ok(_) => {}
-                Err(reason) if reason.contains("unknown command") => self.has_field_expiry = false,
-                Err(reason) => *content = refused("HPTTL", &reason).map_err(|error| self.connection.failure(&error))?,
+                Ok(ttls) if wanted == Type::Set && ttls.iter().any(|ttl| matches!(ttl, ElementTtl::Expires(_))) => {
+                    *content = KeyContent::Skipped(MEMBERS_EXPIRE);
+                }
+                // A member may have expired since the read.
+                Ok(ttls) if wanted == Type::Set => {
+                    let mut ttls = ttls.iter();
+                    parts.retain(|_| matches!(ttls.next(), Some(ElementTtl::Never)));
+                }
+                Ok(ttls) if ttls.iter().all(|ttl| matches!(ttl, ElementTtl::Never)) => {}
+                Ok(ttls) => *fields_expire = ttls.into_iter().map(ElementTtl::expiry).collect(),
+                Err(reason) if reason.contains("unknown command") => return Ok(false),
+                Err(reason) => *content = refused(command, &reason).map_err(|error| self.connection.failure(&error))?,
             }
         }
-        Ok(())
+        Ok(true)
     }
 }
 
@@ -472,12 +506,33 @@ fn expiry(left: i64) -> Option<Instant> {
     Some(Instant::now() + left)
 }
 
-/// Reads the numbers of a reply to `HPTTL`. A missing field counts as expired.
-async fn field_expiries(replies: &mut Replies, count: usize) -> io::Result<Vec<Option<Instant>>> {
+/// The answer of `HPTTL` or `SPTTL` about one element.
+enum ElementTtl {
+    Never,
+    Expires(Instant),
+    Missing,
+}
+
+impl ElementTtl {
+    /// A missing element counts as expired.
+    fn expiry(self) -> Option<Instant> {
+        match self {
+            Self::Never => None,
+            Self::Expires(at) => Some(at),
+            Self::Missing => Some(Instant::now()),
+        }
+    }
+}
+
+/// Reads the numbers of a reply to `HPTTL` or `SPTTL`.
+async fn element_ttls(replies: &mut Replies, count: usize, command: &str) -> io::Result<Vec<ElementTtl>> {
     let mut all = Vec::new();
     for _ in 0..count {
-        let Reply::Number(left) = replies.next(0).await? else { return Err(malformed("HPTTL")) };
-        all.push(expiry(if left == NO_FIELD { 0 } else { left }));
+        all.push(match replies.next(0).await? {
+            Reply::Number(NO_FIELD) => ElementTtl::Missing,
+            Reply::Number(left) => expiry(left).map_or(ElementTtl::Never, ElementTtl::Expires),
+            _ => return Err(malformed(command)),
+        });
     }
     Ok(all)
 }

@@ -119,7 +119,7 @@ impl Pages<'_> {
         let page = KeyContent::Value { kind: self.kind, parts, expires: None, fields_expire: Vec::new() };
         let mut batch = vec![(self.key.clone(), page)];
         if !is_empty {
-            self.source.read_field_expiries(&mut batch).await?;
+            self.source.read_element_expiries(&mut batch).await?;
         }
         Ok(batch.pop().map(|(_, page)| page))
     }

@@ -87,7 +87,7 @@ async fn work(
         let source = match sources.entry((job.server, job.database)) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(place) => {
-                let connection = survey.connect(dialer, servers[job.server]).await?;
+                let connection = dialer.connect_for_keys(servers[job.server]).await?;
                 place.insert(Source::open(connection, job.database, KeyFilter::default(), &job.target).await?)
             }
         };
