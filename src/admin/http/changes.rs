@@ -147,6 +147,7 @@ pub(super) async fn set(
 ) -> ChangeResponse {
     let (dry_run, fields, mesh) = (is_dry(&uri)?, fields(&whole(body)?)?, api.mesh()?);
     let (replace_local, check) = (params::flag(&uri, "replace_local")?, super::regions::duplicate_check(&uri)?);
+    let check = check.with_old_data(params::flag(&uri, "accept_old_data")?);
     Ok(Json(relink::set(&mesh, &target.namespace, fields, replace_local, check, dry_run).await?))
 }
 

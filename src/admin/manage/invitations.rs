@@ -117,14 +117,8 @@ pub async fn invite(
     let mut warnings = Vec::new();
     for wanted in &names {
         Namespace::new(wanted).check(u8::MAX).map_err(|error| invalid(error.to_string(), "correct --namespaces"))?;
-        match existing.iter().find(|known| known.name == *wanted) {
-            None => warnings.push(format!("{wanted} does not exist here. Accepting creates it with default settings.")),
-            Some(known) if known.ack.is_durable() || !known.readers.is_empty() || !known.writers.is_empty() => {
-                warnings.push(format!(
-                    "{name} does not get the ack, readers and writers of {wanted}. To set them, create it there first."
-                ));
-            }
-            Some(_) => {}
+        if existing.iter().all(|known| known.name != *wanted) {
+            warnings.push(format!("{wanted} does not exist here. Accepting creates it with default settings."));
         }
     }
     let ControlReply::Routing(routing) = own.mesh.control(ClientControl::Routing).await? else {
@@ -201,9 +195,11 @@ pub async fn accept(
     let before = |namespace: &Namespace| existing.iter().find(|known| known.name == namespace.name);
     for (namespace, before) in wanted.iter().filter_map(|it| Some((it, before(it)?))).filter(|_| !replace_local) {
         let kept: Vec<_> = before.regions().into_iter().filter(|region| region != name).collect();
-        let is_relink = !relink::relinked(mesh, &kept, namespace).await?.is_empty();
+        let relinked = relink::relinked(mesh, &kept, namespace).await?;
+        let is_relink = !relinked.is_empty();
         let page = |from| dial.sketches(address, &namespace.name, from);
         changed.warnings.extend(check.compare(mesh, NewLink { namespace, region: name, is_relink }, page).await?);
+        check.check_relink(namespace, &relinked)?;
     }
     changed.effect += &format!(" In {name}, this mesh is the region {}.", terms.invited);
     if grant.was_removed {
@@ -296,11 +292,18 @@ async fn plan_namespaces(
         let (ours, done) = match existing.iter().find(|known| known.name == *name) {
             Some(known) if replace_local => (known.clone(), "linked, and its entries here are deleted first"),
             Some(known) => (known.clone(), "linked, and the entries of both sides merge"),
-            None => (mesh.fitting(theirs.clone().with_regions([])).await?, "created and linked"),
+            None => {
+                check_disks(mesh, theirs, region).await?;
+                (mesh.fitting(theirs.clone().with_regions([])).await?, "created and linked")
+            }
         };
         if ours.kind != theirs.kind {
             let next = "delete it on one side, or get an invitation without it";
             return Err(refused(format!("the namespace {name} has another kind in {region}"), next));
+        }
+        check_rights(&ours, theirs, region)?;
+        if theirs.ack.is_durable() && !ours.ack.is_durable() {
+            changed.warnings.push(format!("{name} is on disk in {region}, and only in memory here."));
         }
         let differing = settings::differences(&ours, theirs).into_iter().filter(|it| SHARED_SETTINGS.contains(&it.0));
         changed.warnings.extend(differing.map(|(setting, values)| {
@@ -310,11 +313,49 @@ async fn plan_namespaces(
         let after = ours.with_regions(kept.iter().cloned().chain([region.to_owned()]));
         let next = "see `meshwork namespace list`";
         after.check(u8::MAX).map_err(|error| refused(format!("cannot link {name}: {error}"), next))?;
-        changed.warnings.extend(relink::warning(mesh, &kept, &after).await?.filter(|_| !replace_local));
         changed.effect += &format!(" The namespace {} is {done}.", name.escape_debug());
         planned.push(after);
     }
     Ok(planned)
+}
+
+/// Refuses a durable namespace that this mesh could not keep on disk.
+async fn check_disks(mesh: &Mesh, theirs: &Namespace, region: &str) -> Result<(), Error> {
+    if !theirs.ack.is_durable() {
+        return Ok(());
+    }
+    let (name, reports) = (&theirs.name, regions::reports(mesh).await?);
+    match reports.iter().find(|it| it.reported.as_ref().is_ok_and(|status| status.disk.is_none())) {
+        None => Ok(()),
+        Some(diskless) => Err(refused(
+            format!("{name} is on disk in {region}, and {} has no data_dir: nothing changed", diskless.observed.name),
+            format!(
+                "set node.data_dir on all nodes, or first run `meshwork namespace create {name}` to keep it in memory"
+            ),
+        )),
+    }
+}
+
+/// Refuses a link through which all clients of one region could read or write what the other region has closed.
+///
+/// The names may differ, because each region has its own tokens and certificates.
+fn check_rights(ours: &Namespace, theirs: &Namespace, region: &str) -> Result<(), Error> {
+    let there = format!("in {region}");
+    for (open, open_at, closed, closed_at) in [(ours, "here", theirs, &*there), (theirs, &*there, ours, "here")] {
+        // No list has the empty name, so it stands for any client.
+        let is_exposed = |writes| open.allows("", writes) && !closed.allows("", writes);
+        let Some((verb, writes)) = [("read", false), ("write", true)].into_iter().find(|it| is_exposed(it.1)) else {
+            continue;
+        };
+        let (name, flag) = (&ours.name, if writes { "--writers" } else { "--readers" });
+        return Err(refused(
+            format!("every client {open_at} could {verb} {name}, which is closed {closed_at}: nothing changed"),
+            format!(
+                "run `meshwork namespace set` or `create` for {name} with {flag} NAMES {open_at}, and accept again"
+            ),
+        ));
+    }
+    Ok(())
 }
 
 async fn link(mesh: &Mesh, namespace: &Namespace, exists: bool) -> Result<(), Error> {

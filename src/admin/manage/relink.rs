@@ -1,4 +1,4 @@
-//! Links a namespace to a region again: says what that brings back, or replaces this region's entries first.
+//! Links a namespace to a region again: merges both sides if the operator chooses that, or replaces one side first.
 //!
 //! A link merges the entries of both sides. An unlinked region collects its tombstones, so it cannot tell a deleted key
 //! from one that it never had. A replacement unlinks the namespace, flushes it here, and links it again. That flush
@@ -72,6 +72,7 @@ async fn compare(
         let link = NewLink { namespace, region: &region.name, is_relink: relinked.contains(&region.name) };
         warnings.extend(check.compare_with(mesh, link, region).await?);
     }
+    check.check_relink(namespace, &relinked)?;
     Ok(warnings)
 }
 

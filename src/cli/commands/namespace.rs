@@ -169,6 +169,9 @@ pub(crate) struct SetArgs {
     /// Delete its entries in this region only, and take those of its linked regions
     #[arg(long)]
     replace_local: bool,
+    /// Link it to a region again and merge both sides, although deleted keys can return
+    #[arg(long, conflicts_with = "replace_local")]
+    accept_old_data: bool,
     /// Link although both regions have their own copies of the same data, which doubles lists
     #[arg(long, conflicts_with = "replace_local")]
     accept_duplicates: bool,
@@ -297,6 +300,7 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
     }
     let mesh = connect::connect(&args.client).await?;
     let check = meshwork_admin::manage::duplicates::DuplicateCheck::of_command(args.accept_duplicates);
+    let check = check.with_old_data(args.accept_old_data);
     let changed = relink::set(&mesh, &args.name, wanted, args.replace_local, check, args.client.dry_run).await?;
     if output.is_json() || changed.dry_run {
         return dry_run::show(&changed, output);

@@ -24,8 +24,8 @@ pub(crate) enum RegionCommand {
     Invite(invitation::InviteArgs),
     /// Accept an invitation: add the region and link its namespaces, in both meshes
     ///
-    /// This machine must reach a node of the inviting mesh over UDP. Missing namespaces get that mesh's kind, eviction,
-    /// TTL settings, value limit and send mode.
+    /// This machine must reach a node of the inviting mesh over UDP. Missing namespaces get that mesh's eviction, ack,
+    /// readers, writers, TTL settings, value limit, and send and merge modes.
     Accept(invitation::AcceptArgs),
     /// Link another region, or change its seeds or authority; that region must add this one, too
     ///

@@ -122,9 +122,9 @@ fn distinct_data_merges_and_links_again() {
     let (mut in_eu, mut in_us) = (db1(&eu, 0), db1(&us, 0));
     write(&mut in_eu, &["RPUSH log a b", "INCRBY visits 5"]);
     write(&mut in_us, &["RPUSH log c d", "INCRBY visits 5"]);
-    for visits in ["10", "11"] {
-        is_compared(link(&eu, "us", ""));
-        is_compared(link(&us, "eu", ""));
+    for (visits, flags) in [("10", ""), ("11", " --accept-old-data")] {
+        is_compared(link(&eu, "us", flags));
+        is_compared(link(&us, "eu", flags));
         for client in [&mut in_eu, &mut in_us] {
             expect(client, "GET visits", visits);
             expect(client, "LLEN log", ":4");

@@ -2,7 +2,7 @@
 
 use crate::support::{
     command::{CommandOutput, finish_with},
-    mesh::{CertFiles, Mesh},
+    mesh::{CertFiles, Mesh, Plan},
     regions::{control, crosses, db1, operate, plan, redis, start, wait_in_sync},
     wait::LIMIT,
 };
@@ -75,6 +75,30 @@ fn two_commands_link_two_meshes_and_every_node_knows_the_invitation_as_used() {
     accept(&ap, &format!("{} --name europe", file.display())).done();
     crosses(&mut redis(&ap, 0), &mut redis(&eu, 1), "c", "from-ap");
     assert_eq!(namespace(&eu, "default").regions(), ["ap", "us"]);
+}
+
+#[test]
+fn accept_keeps_a_namespace_closed_and_durable_or_refuses() {
+    let with_disk = || Plan { kept: true, ..plan(1, 1) };
+    let [eu, us, diskless] = start([with_disk(), with_disk(), plan(1, 1)]);
+    operate(&eu, "namespace create cards --ack log --eviction none --readers audit --writers shop").done();
+    operate(&eu, "namespace set default --eviction none --readers shop").done();
+    let invitation = invite(&eu, "us --as eu -n cards,default,db2");
+    let before = [&eu, &us, &diskless].map(state);
+    accept(&diskless, &invitation).ended(5).says(&["cards is on disk in eu", "data_dir"]);
+    accept(&us, &invitation).ended(5).says(&["every client here could read default", "--readers"]);
+    assert_eq!([&eu, &us, &diskless].map(state), before);
+
+    operate(&us, "namespace set default --readers shop-us").done();
+    operate(&us, "namespace create own --writers shop-us").done();
+    accept(&us, &invite(&eu, "us --as eu -n own")).ended(5).says(&["every client in eu could write own"]);
+    accept(&us, &invitation).done();
+    let kept = |it: Namespace| (it.eviction_name(), it.ack, it.readers, it.writers);
+    assert_eq!(kept(namespace(&us, "cards")), kept(namespace(&eu, "cards")));
+    for mesh in [&eu, &us] {
+        assert_eq!(kept(namespace(mesh, "db2")), kept(namespace(&eu, "default")), "a new database is like the first");
+    }
+    us.cli(&["get", "k", "-n", "cards"]).ended(5);
 }
 
 #[test]

@@ -125,7 +125,7 @@ fn unlinked(unlink: impl Fn(&Mesh, &str)) -> [Mesh; 2] {
 }
 
 #[test]
-fn a_relink_says_what_returns_and_can_replace_one_side() {
+fn a_relink_needs_a_choice_and_can_replace_one_side() {
     let [eu, us] = unlinked(|mesh, _| drop(operate(mesh, "namespace set db1 --regions none").done()));
     let (mut in_eu, mut in_us) = (db1(&eu, 0), db1(&us, 0));
     in_us.ask_until("DEL shared", ":");
@@ -135,7 +135,10 @@ fn a_relink_says_what_returns_and_can_replace_one_side() {
     assert_eq!(in_us.ask("GET us"), "yes");
 
     let returns = ["was linked to us before", "deleted or flushed on only one side return", "--replace-local"];
-    operate(&eu, "namespace set db1 --regions us").done().says(&returns);
+    operate(&eu, "namespace set db1 --regions us").ended(5).says(&["would return", "--accept-old-data"]);
+    assert_eq!(operate(&eu, "namespace show db1 -o json").done().json()["regions"], serde_json::json!([]));
+    operate(&eu, "namespace set db1 --regions us --accept-old-data").done().says(&returns);
+    operate(&us, "namespace set db1 --regions eu").ended(5).says(&["would return", "--replace-local"]);
     operate(&us, "namespace set db1 --regions eu --replace-local").done();
     expect(&mut in_us, "MGET shared eu us", "[yes yes nil]");
     regions::wait_in_sync(&us, "eu");

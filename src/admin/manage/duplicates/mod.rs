@@ -41,12 +41,13 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// The values that are in memory at once.
 const READS_MAX: usize = 64;
 
-/// How a command treats separate copies of the same data.
+/// How a command treats separate copies of the same data, and the entries from before an unlink.
 #[derive(Clone, Copy, Debug)]
 pub struct DuplicateCheck {
     /// The comparisons end at this time. `None`: the operator accepts duplicates.
     until: Option<Instant>,
     is_http: bool,
+    accepts_old_data: bool,
 }
 
 /// The sketches of a part of a namespace.
@@ -71,13 +72,47 @@ impl DuplicateCheck {
     /// For the command line.
     #[must_use]
     pub fn of_command(accept_duplicates: bool) -> Self {
-        Self { until: (!accept_duplicates).then(|| Instant::now() + Duration::from_secs(60)), is_http: false }
+        Self {
+            until: (!accept_duplicates).then(|| Instant::now() + Duration::from_secs(60)),
+            is_http: false,
+            accepts_old_data: false,
+        }
     }
 
     /// For the HTTP API. A connection closes after 15 s of silence, so the time is short. The errors name no key,
     /// because the caller may lack the right to read keys.
     pub(crate) fn of_request(accept_duplicates: bool) -> Self {
-        Self { until: (!accept_duplicates).then(|| Instant::now() + Duration::from_secs(8)), is_http: true }
+        Self {
+            until: (!accept_duplicates).then(|| Instant::now() + Duration::from_secs(8)),
+            is_http: true,
+            accepts_old_data: false,
+        }
+    }
+
+    /// With `accepts_old_data`, a namespace may be linked to a region again, and deleted keys can return.
+    #[must_use]
+    pub fn with_old_data(self, accepts_old_data: bool) -> Self {
+        Self { accepts_old_data, ..self }
+    }
+
+    /// Refuses to link `namespace` to the `relinked` regions again, unless the operator accepts old data or duplicates.
+    pub(super) fn check_relink(self, namespace: &Namespace, relinked: &[String]) -> Result<(), Error> {
+        if relinked.is_empty() || self.accepts_old_data || self.until.is_none() {
+            return Ok(());
+        }
+        let (name, relinked, regions) = (&namespace.name, relinked.join(", "), namespace.regions().join(","));
+        let flags = if self.is_http { " (over HTTP: replace_local=true, accept_old_data=true)" } else { "" };
+        Err(Error::Refused {
+            what: format!(
+                "{name} was not linked to {relinked} again: keys that only one side has deleted or flushed since the \
+                 last link would return"
+            ),
+            next: format!(
+                "to drop this region's entries and take those of {relinked}, give --replace-local. To merge both, or \
+                 if {relinked} has given --replace-local, run `meshwork namespace set {name} --regions {regions} \
+                 --accept-old-data`{flags}"
+            ),
+        })
     }
 
     /// As `compare`, through a node of this mesh.

@@ -79,7 +79,7 @@ pub(super) async fn invite(args: InviteArgs, output: Output) -> Result<(), Failu
         if dry_run {
             return Ok(());
         }
-        output.say(format!("next: keep the invitation secret, and run in {name}: meshwork region accept INVITATION"));
+        output.say(format!("next: keep the invitation secret; run `meshwork region accept` in {name}, and paste it"));
     }
     output.data(&invited, |invited| invited.invitation.clone().unwrap_or_default())
 }

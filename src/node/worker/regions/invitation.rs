@@ -72,7 +72,9 @@ impl Worker {
             return Answer::Unavailable("this is not the first port of the node".to_owned());
         };
         let region = Region { name: terms.invited.clone(), ..region };
-        let (grant, changes) = match plan(&control.view(), &RegionTrust::of(&self.endpoint.identity()), terms, region) {
+        let (view, own) = (control.view(), RegionTrust::of(&self.endpoint.identity()));
+        let databases = view.settings.databases(&self.out.shared.config.borrow().resp_databases);
+        let (grant, changes) = match plan(&view, &own, &databases, terms, region) {
             Ok(planned) => planned,
             Err(reason) => {
                 self.log_refused_invitation(now, address, &reason);
@@ -98,14 +100,23 @@ impl Worker {
 }
 
 /// The changes that link `region`. They are tried on copies of the tables, so that a refusal changes nothing.
-fn plan(view: &View, own: &RegionTrust, terms: &Terms, region: Region) -> Result<(Grant, Vec<ClientControl>), String> {
+fn plan(
+    view: &View,
+    own: &RegionTrust,
+    databases: &[String],
+    terms: &Terms,
+    region: Region,
+) -> Result<(Grant, Vec<ClientControl>), String> {
     let (name, id) = (&terms.invited, RegionId::of(&terms.invited));
     let copies = view.namespaces.get(NamespaceId::of("default")).map_or(1, |default| default.n);
     let existing = |name: &str| view.namespaces.get(NamespaceId::of(name)).filter(|known| known.name == name);
     let settings = |name: &String| {
         let new = Namespace::new(name);
         let new = Namespace { n: new.n.min(copies), r: new.r.min(copies), w: new.w.min(copies), ..new };
-        existing(name).cloned().unwrap_or(new)
+        // A database gets the settings that its first use would give it.
+        let first_use =
+            existing(&databases[0]).filter(|_| databases.contains(name)).map(|it| Namespace::like(it, name));
+        existing(name).cloned().or(first_use).unwrap_or(new)
     };
     let namespaces: Vec<Namespace> = terms.namespaces.iter().map(settings).collect();
     let linked = view.regions.get(id);
@@ -146,12 +157,14 @@ fn plan(view: &View, own: &RegionTrust, terms: &Terms, region: Region) -> Result
     Ok((grant, changes))
 }
 
-/// Leaves out the settings that depend on a mesh's nodes and clients, such as `n`, `ack` and `readers`.
+/// Leaves out the settings that depend on a mesh's nodes, such as `n` and `memory_max`.
 fn shared_settings(namespace: &Namespace) -> Namespace {
-    let Namespace { kind, eviction, ttl_default, ttl_max, value_max, .. } = *namespace;
-    Namespace { kind, eviction, ttl_default, ttl_max, value_max, ..Namespace::new(&namespace.name) }
+    let Namespace { name, kind, ack, readers, writers, ttl_default, ttl_max, value_max, .. } = namespace.clone();
+    Namespace { kind, ack, readers, writers, ttl_default, ttl_max, value_max, ..Namespace::new(&name) }
         .with_send(namespace.send())
         .with_merge(namespace.merge())
+        .with_eviction_name(namespace.eviction_name())
+        .expect("it is a policy")
 }
 
 fn apply(control: &mut ControlPlane, now: Now, changes: Vec<ClientControl>) -> Result<(), String> {

@@ -76,7 +76,7 @@ fn own_keys(run: &mut Run, far: &Site) -> Model {
 
 fn set_links(home: &Site, far: &Site, is_linked: bool) {
     for (site, other) in [(home, "far"), (far, "home")] {
-        let regions = if is_linked { other } else { "none" };
+        let regions = if is_linked { &format!("{other} --accept-old-data") } else { "none" };
         site.admin(&format!("namespace set {NAMESPACE} --regions {regions}")).done();
     }
 }
