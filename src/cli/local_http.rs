@@ -4,9 +4,12 @@
 //! response in bytes and time.
 
 use crate::http_response;
+use meshwork_transport::{Identity, TlsFiles, https_client_config};
+use rustls::{ClientConnection, StreamOwned};
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -33,10 +36,36 @@ pub(crate) fn address(text: &str) -> Result<HttpAddress, String> {
 
 /// Sends one GET, and returns the status and body. It stops reading after about `most` bytes.
 pub(crate) fn get(address: SocketAddr, path: &str, timeout: Duration, most: u64) -> std::io::Result<(u16, String)> {
+    get_over(address, path, timeout, most, |socket| socket)
+}
+
+/// As `get`, over TLS and with the rights of a certificate.
+pub(crate) fn get_as(
+    files: &TlsFiles,
+    address: SocketAddr,
+    path: &str,
+    timeout: Duration,
+    most: u64,
+) -> std::io::Result<(u16, String)> {
+    let identity = Identity::load(files).map_err(std::io::Error::other)?;
+    let config = https_client_config(&identity).map_err(std::io::Error::other)?;
+    let connection = ClientConnection::new(Arc::new(config), address.ip().into()).map_err(std::io::Error::other)?;
+    get_over(address, path, timeout, most, |socket| StreamOwned::new(connection, socket))
+}
+
+fn get_over<Stream: Read + Write>(
+    address: SocketAddr,
+    path: &str,
+    timeout: Duration,
+    most: u64,
+    wrap: impl FnOnce(TcpStream) -> Stream,
+) -> std::io::Result<(u16, String)> {
     let end = Instant::now() + timeout;
-    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+    let socket = TcpStream::connect_timeout(&address, timeout)?;
+    socket.set_write_timeout(Some(timeout))?;
+    socket.set_read_timeout(Some(timeout))?;
+    let mut stream = wrap(socket.try_clone()?);
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nAccept: text/plain\r\n\r\n");
-    stream.set_write_timeout(Some(timeout))?;
     stream.write_all(request.as_bytes())?;
     let mut answer = Vec::new();
     let mut chunk = [0; 4096];
@@ -46,7 +75,7 @@ pub(crate) fn get(address: SocketAddr, path: &str, timeout: Duration, most: u64)
         if left.is_zero() {
             return Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the answer was not complete in time"));
         }
-        stream.set_read_timeout(Some(left))?;
+        socket.set_read_timeout(Some(left))?;
         match stream.read(&mut chunk) {
             Ok(0) => break,
             Ok(count) => answer.extend_from_slice(&chunk[..count]),

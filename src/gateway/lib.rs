@@ -50,8 +50,6 @@ const MESSAGES_BYTES_MAX: u64 = 32 << 20;
 pub struct Options {
     /// The namespace of each database, by database number.
     pub databases: Vec<String>,
-    /// Whether every client may run `FLUSHDB` and `FLUSHALL`.
-    pub may_flush: bool,
     /// Whether selecting a database from 1 to 15 creates its namespace in any mesh, also after its deletion.
     pub may_create: bool,
     /// TLS and passwords for clients on other machines. With `None`, the gateway listens on loopback only.
@@ -101,7 +99,6 @@ impl Default for Options {
         let name = |number: usize| if number == 0 { "default".to_owned() } else { format!("db{number}") };
         Self {
             databases: (0..DATABASES).map(name).collect(),
-            may_flush: false,
             may_create: false,
             access: None,
             connections_max: CONNECTIONS_MAX,

@@ -52,6 +52,17 @@ impl HttpsAcceptor {
     }
 }
 
+/// The settings of an HTTP/1.1 client that presents `identity`, and accepts any node of its mesh.
+///
+/// # Errors
+/// TLS refuses the certificate.
+pub fn https_client_config(identity: &Identity) -> Result<rustls::ClientConfig, EndpointError> {
+    let config = tls::client_config(identity, tls::PostQuantum::Preferred.groups());
+    let mut config = config.map_err(|error| EndpointError::Tls(error.to_string()))?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
 /// Why a handshake of an [`HttpsAcceptor`] failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

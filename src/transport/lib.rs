@@ -70,7 +70,7 @@ pub use frames::{FrameError, FrameLimits, FrameReader, Frames};
 #[cfg(feature = "http3")]
 pub use http3::{Http3Endpoint, web_holder};
 #[cfg(feature = "web")]
-pub use https::{HandshakeFailure, HttpsAcceptor, HttpsHandshake, HttpsStream};
+pub use https::{HandshakeFailure, HttpsAcceptor, HttpsHandshake, HttpsStream, https_client_config};
 pub use identity::{BadName, Identity, IdentityError, NAME_BYTES_MAX, PeerIdentity, RENEW_WITHIN, Role, TlsFiles};
 pub use link::{DATAGRAM_BYTES_MAX, DatagramError, Established, Link, LinkStats};
 pub use options::TransportOptions;

@@ -52,11 +52,11 @@ pub fn redact_tokens(text: &str) -> Cow<'_, str> {
 /// One thing that a caller may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
-    /// See nodes, layout, settings, metrics, and which node holds a key; no values.
+    /// See nodes, layout, settings and metrics; no keys or values.
     Read,
     /// Change nodes, the layout and namespaces. Includes `Read`.
     Operate,
-    /// Read, write and delete entries. Includes `Read`.
+    /// Read, write, delete and flush entries. Includes `Read`.
     Data,
 }
 

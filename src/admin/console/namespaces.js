@@ -39,7 +39,7 @@ function row(context, it, mesh) {
     h("td", { class: "number wide" }, bytes(it.value_max)),
     h("td", {}, h("div", { class: "buttons" },
       h("button", { type: "button", "aria-label": `Change ${it.name}`, disabled: !context.may("operate"), onclick: () => settings(it, path, mesh) }, "Change"),
-      act(context, "Flush", () => ({ title: `Delete all entries of ${it.name}?`, button: "Delete entries", path: `${path}/flush`, name: it.name }), "", it.name),
+      act({ may: (right) => context.may(right) || context.may("data") }, "Flush", () => ({ title: `Delete all entries of ${it.name}?`, button: "Delete entries", path: `${path}/flush`, name: it.name }), "", it.name),
       it.name !== "default" && act(context, "Delete", () => ({ title: `Delete ${it.name}?`, button: "Delete", method: "DELETE", path, name: it.name }), "danger", it.name))));
 }
 

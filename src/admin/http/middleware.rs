@@ -96,9 +96,13 @@ fn refusal(request: &Request) -> Option<Problem> {
 }
 
 /// Rejects a caller that lacks the route's right.
-pub(super) async fn allow(State(right): State<Right>, request: Request, next: Next) -> Response {
+pub(super) async fn allow(
+    State((right, route)): State<(Right, &'static Route)>,
+    request: Request,
+    next: Next,
+) -> Response {
     match request.extensions().get::<Caller>() {
-        Some(caller) if caller.rights.has(right) => next.run(request).await,
+        Some(caller) if caller.rights.has(right) || route.exempts(caller) => next.run(request).await,
         caller => {
             let who = caller.map_or("this caller", |caller| &caller.name);
             let what = format!("{who} lacks the right {:?}: nothing was done", right.name());
@@ -119,6 +123,7 @@ pub(super) async fn admit(State((api, route)): State<(Api, &'static Route)>, req
     let Some(name) = params::namespace(request.uri()) else { return next.run(request).await };
     let (namespace, writes) = (NamespaceId::of(&name), ![Method::GET, Method::HEAD].contains(request.method()));
     let permissions = match request.extensions().get::<Caller>() {
+        Some(caller) if route.exempts(caller) => Permissions::default(),
         Some(caller) => permissions(&api, caller),
         None => Permissions::of(&api.0.link, ""),
     };

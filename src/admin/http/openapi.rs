@@ -188,7 +188,8 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         operation["responses"]["304"] = json!({ "description": about, "headers": headers(route.response_headers) });
     }
     if let Some(right) = route.right {
-        operation["description"] = format!("Needs the right {:?}.", right.name()).into();
+        let other = route.other_right().map(|other| format!(" or {:?}", other.name())).unwrap_or_default();
+        operation["description"] = format!("Needs the right {:?}{other}.", right.name()).into();
     }
     match route.body {
         RequestBody::Nothing => {}

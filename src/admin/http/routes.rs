@@ -14,7 +14,7 @@ use axum::{
     extract::DefaultBodyLimit,
     routing::{MethodRouter, delete, get, patch, post, put},
 };
-use meshwork_transport::Right;
+use meshwork_transport::{Caller, Right};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
@@ -84,6 +84,18 @@ pub(super) struct Route {
     /// The schema of a successful response; `None` if it is not JSON.
     pub(super) response_schema: Option<ResponseSchema>,
     handler: fn() -> MethodRouter<Api>,
+}
+
+impl Route {
+    /// A right that also allows the route, whatever the readers and writers of its namespace are.
+    pub(super) fn other_right(&self) -> Option<Right> {
+        (self.path == FLUSH).then_some(Right::Operate)
+    }
+
+    /// Whether the caller has the `other_right`.
+    pub(super) fn exempts(&self, caller: &Caller) -> bool {
+        self.other_right().is_some_and(|right| caller.rights.has(right))
+    }
 }
 
 const DRY: Parameter = optional("dry_run", Boolean, "true: say what it would do, and change nothing");
@@ -164,6 +176,7 @@ const fn change(
 const SETTINGS_BYTES_MAX: usize = 64 << 10;
 
 pub(super) const KEY: &str = "/v1/ns/{ns}/keys/{key}";
+const FLUSH: &str = "/v1/ns/{ns}/flush";
 
 /// Responds with server-sent events, as [`EVENTS`] does.
 pub(super) const WATCH: &str = "/v1/ns/{ns}/watch";
@@ -223,12 +236,15 @@ pub(super) const ROUTES: &[Route] = &[
     ),
     report("/v1/ns", "All namespaces with their settings", json::<Vec<Namespace>>(), || get(mesh::namespaces)),
     report("/v1/ns/{ns}", "The settings of a namespace", json::<Namespace>(), || get(mesh::namespace)),
-    report(
-        "/v1/ns/{ns}/keys/{key}/explain",
-        "Every copy of a key, and what repairs a difference",
-        json::<KeyReport>(),
-        || get(keys::explained),
-    ),
+    Route {
+        right: Some(Right::Data),
+        ..report(
+            "/v1/ns/{ns}/keys/{key}/explain",
+            "Every copy of a key, and what repairs a difference",
+            json::<KeyReport>(),
+            || get(keys::explained),
+        )
+    },
     report(EVENTS, "The state of the mesh every two seconds, as server-sent events", None, || get(mesh::events)),
     Route {
         right: None,
@@ -335,6 +351,11 @@ pub(super) const ROUTES: &[Route] = &[
             "Change settings of a namespace; kind, n and ack are fixed",
             &[
                 DRY,
+                optional(
+                    "accept_old_data",
+                    Boolean,
+                    "true: link it to a region again, although deleted keys can return",
+                ),
                 optional("replace_local", Boolean, "true: replace its entries with those of its linked regions"),
                 optional("accept_duplicates", Boolean, "true: link although both regions have copies of the same data"),
             ],
@@ -342,8 +363,9 @@ pub(super) const ROUTES: &[Route] = &[
         )
     },
     Route {
+        right: Some(Right::Data),
         response_schema: json::<changes::EmptiedView>(),
-        ..change("post", "/v1/ns/{ns}/flush", "Delete all entries of a namespace", &[DRY], || post(changes::flush))
+        ..change("post", FLUSH, "Delete all entries of a namespace", &[DRY], || post(changes::flush))
     },
     Route {
         response_schema: json::<changes::EmptiedView>(),
@@ -406,14 +428,12 @@ pub(super) fn router(api: &Api) -> Router {
         if route.method != "get" {
             handler = handler.route_layer(axum::middleware::from_fn_with_state(route, middleware::check_query));
         }
-        // `explain` does not need the right `data`, but it reveals which keys exist.
-        let is_of_entries = route.right == Some(Right::Data) && route.path.contains("{ns}");
-        if is_of_entries || route.path.contains("/keys") {
+        if route.right == Some(Right::Data) && route.path.contains("{ns}") {
             handler =
                 handler.route_layer(axum::middleware::from_fn_with_state((api.clone(), route), middleware::admit));
         }
         let handler = match route.right {
-            Some(right) => handler.route_layer(axum::middleware::from_fn_with_state(right, middleware::allow)),
+            Some(right) => handler.route_layer(axum::middleware::from_fn_with_state((right, route), middleware::allow)),
             None => handler,
         };
         router = router.route(route.path, handler);

@@ -211,10 +211,10 @@ async fn change(mesh: &Mesh, before: Namespace, after: &Namespace) -> Result<boo
                 Some(Feature::Regions) => {
                     "`meshwork region status` lists the regions; `meshwork namespace show NAME` shows the settings"
                 }
-                None => "look at the namespace again: `meshwork namespace show NAME`",
-                Some(_) => {
+                Some(_) if error.message().contains("upgrade") => {
                     "`meshwork upgrade status` names nodes that are too old; `meshwork namespace show NAME` shows the settings"
                 }
+                Some(_) | None => "look at the namespace again: `meshwork namespace show NAME`",
             };
             let next = next.to_owned();
             return Err(Error::Refused { what: error.message().to_owned(), next });

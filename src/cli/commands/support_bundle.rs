@@ -10,11 +10,12 @@ use crate::error::{Exit, Failure};
 use crate::local_http::{self, HttpAddress};
 use crate::output::Output;
 use crate::version::Version;
-use crate::{connect, secrets, units};
+use crate::{connect, context, secrets, units};
 use clap::Args;
 use meshwork_admin::manage::namespaces;
 use meshwork_admin::monitor::{check, hints, node_stats, rollout};
 use meshwork_admin::rpc;
+use meshwork_transport::TlsFiles;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -92,7 +93,7 @@ pub(crate) async fn run(args: BundleArgs, output: Output) -> Result<(), Failure>
         parts.missing.push(format!("the mesh: {}", failure.what));
     }
     parts.add("config.json", config::effective(&args.node));
-    parts.text("metrics.txt", args.http.address().and_then(metrics));
+    parts.text("metrics.txt", args.http.address().and_then(|address| metrics(address, &args.client)));
     parts.text("log.txt", log(args.log.as_deref()));
     parts.text("missing.txt", Ok(parts.missing.join("\n")));
     if parts.texts.len() == 2 {
@@ -146,7 +147,14 @@ fn plain(name: &str) -> String {
     name.chars().map(|it| if it.is_alphanumeric() || "-_".contains(it) { it } else { '_' }).collect()
 }
 
-fn metrics(address: SocketAddr) -> Result<String, String> {
+/// Asks with the command's certificate, because `http.open` may give local callers no right. Then it asks without one.
+fn metrics(address: SocketAddr, client: &ClientArgs) -> Result<String, String> {
+    if let Ok(own) = context::resolve(client)
+        && let files = TlsFiles::new(own.ca, own.cert, own.key)
+        && let Ok((200, text)) = local_http::get_as(&files, address, "/metrics", HTTP_TIMEOUT, METRICS_BYTES)
+    {
+        return Ok(text);
+    }
     match local_http::get(address, "/metrics", HTTP_TIMEOUT, METRICS_BYTES) {
         Ok((200, text)) => Ok(text),
         Ok((status, _)) => Err(format!("http://{address}/metrics answers {status}")),

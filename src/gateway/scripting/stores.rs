@@ -1,7 +1,8 @@
-//! The namespaces in which the mesh keeps scripts and libraries. The first write creates each.
+//! The namespaces in which the mesh keeps scripts and libraries. The first write creates each, closed to clients.
 
 use crate::exec::COMMAND_TIMEOUT;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
+use meshwork_core::features::Feature;
 use meshwork_core::id::NamespaceId;
 use meshwork_core::namespace::{Eviction, Mode};
 use std::time::{Duration, Instant};
@@ -59,7 +60,8 @@ impl Store {
 
     /// Creates the namespace with the replicas and the durability of database 0.
     async fn create(self, mesh: &Mesh) -> Result<(), Error> {
-        let mut plain = mesh.fitting(NamespaceSettings::new(self.name())).await?;
+        let create = async |settings| mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop);
+        let mut settings = mesh.fitting(NamespaceSettings::new(self.name())).await?;
         let ControlReply::Status(status) = mesh.control(ClientControl::Status).await? else {
             return Err(Error::new(ErrorKind::Unsupported, "the node has answered a request for its status otherwise"));
         };
@@ -67,25 +69,23 @@ impl Store {
             |it: &NamespaceSettings| u64::from(NamespaceId::of(&it.name).0) == status.stats.resp_first_database;
         // Without such a namespace database 0 is `default`, which is never durable.
         if let Some(first) = namespaces(mesh).await?.into_iter().find(is_first) {
-            plain.ack = first.ack;
+            settings.ack = first.ack;
         }
-        let mut settings = plain.clone();
-        if self != Self::Scripts {
-            settings.readers = vec![NO_CLIENT.to_owned()];
-            settings.writers = vec![NO_CLIENT.to_owned()];
+        // A mesh without this feature has only open namespaces. `EVALSHA` must still work at each of its nodes.
+        let is_off =
+            |feature: Feature| status.upgrade.iter().flat_map(|it| &it.off).any(|off| off.name == feature.name());
+        if self == Self::Scripts && is_off(Feature::NamespaceLimits) {
+            return create(settings).await;
         }
+        settings.readers = vec![NO_CLIENT.to_owned()];
+        settings.writers = vec![NO_CLIENT.to_owned()];
         if self == Self::Functions {
             (settings.eviction, settings.mode, settings.value_max) =
                 (Eviction::None, Mode::Strict, LIBRARIES_BYTES_MAX);
         } else {
             settings.memory_max = Some(TEXTS_BYTES_MAX);
         }
-        let create = async |settings| mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop);
-        match create(settings).await {
-            // The mesh has not finalized the upgrade that brought limits.
-            Err(error) if *error.kind() == ErrorKind::Invalid && self == Self::Scripts => create(plain).await,
-            created => created,
-        }
+        create(settings).await
     }
 }
 

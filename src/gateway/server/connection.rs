@@ -794,7 +794,7 @@ impl Connection {
         Ok(())
     }
 
-    /// `FLUSHDB` and `FLUSHALL`. Each leaves a line in the audit log, even if it is rejected.
+    /// `FLUSHDB` and `FLUSHALL`, of the databases that the client may write. The audit log also gets the denied ones.
     async fn flush(&self, command: &str, arguments: &[Bytes]) -> Reply {
         // An unknown argument may be meant as a database number, so nothing is deleted.
         if !flush::are_options(arguments) {
@@ -802,15 +802,32 @@ impl Connection {
         }
         let all = command == "FLUSHALL";
         let names = if all { self.shared.options.databases.clone() } else { vec![self.namespace.name().to_owned()] };
-        let may_flush = self.shared.options.may_flush || self.auth_state.may_operate();
-        // Even if every client may flush, a namespace with a list of writers is closed to all others.
-        let refusals = names.iter().filter_map(|name| self.rights().denial(NamespaceId::of(name), true));
-        let refusal = refusals.take(1).find(|_| may_flush);
+        let (mut allowed, mut denied, mut refusal) = (Vec::new(), Vec::new(), None);
+        for name in names {
+            let id = NamespaceId::of(&name);
+            match self.rights().check(id, true) {
+                Ok(()) => allowed.push(name),
+                Err(why) => {
+                    refusal.get_or_insert(why);
+                    denied.extend(self.rights().denial(id, true).map(|_| name));
+                }
+            }
+        }
         // Log first, because the connection may close while the flush waits for other nodes.
-        self.audit(&format!("{command} {}", names.join(" ")), may_flush && refusal.is_none());
-        match refusal {
-            Some(refusal) => refusal,
-            None => flush::run(&self.shared, may_flush, &names, all).await,
+        for (names, is_allowed) in [(&allowed, true), (&denied, false)].into_iter().filter(|it| !it.0.is_empty()) {
+            self.audit(&format!("{command} {}", names.join(" ")), is_allowed);
+        }
+        if let Some(refusal) = refusal.filter(|_| allowed.is_empty()) {
+            return refusal;
+        }
+        let reply = flush::run(&self.shared, &allowed, all).await;
+        // `OK` promises that the client sees no key afterwards.
+        match denied.iter().find(|name| reply == Reply::OK && self.rights().may_read(name)) {
+            Some(name) => Reply::Error(format!(
+                "NOPERM {name} keeps its keys, because this client may only read it; the client's other databases are \
+                 flushed: use FLUSHDB, or log in as a writer of {name}"
+            )),
+            None => reply,
         }
     }
 

@@ -23,12 +23,7 @@ pub(crate) fn are_options(arguments: &[Bytes]) -> bool {
 }
 
 /// Flushes these namespaces. With `skip_missing`, a namespace that does not exist is no error.
-pub(crate) async fn run(shared: &Shared, may_flush: bool, names: &[String], skip_missing: bool) -> Reply {
-    if !may_flush {
-        return Reply::Error(
-            "NOPERM FLUSHDB and FLUSHALL are off here: run `meshwork namespace flush NAME`, or log in with the right to operate".to_owned(),
-        );
-    }
+pub(crate) async fn run(shared: &Shared, names: &[String], skip_missing: bool) -> Reply {
     shared.mesh.wait_for_slowest_clock().await;
     for name in names {
         let mark = match shared.mesh.control_at_once(ClientControl::NamespaceFlush(name.clone())).await {

@@ -365,7 +365,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Some("\"read\""),
         "",
         "What callers on this machine may do over HTTP without a token: none, read (all but entries), operate (change nodes and \
-         namespaces), data (read and write entries), some of these as \"operate,data\", or admin (all).",
+         namespaces), data (read, write and flush entries), some of these as \"operate,data\", or admin (all). `meshwork init` \
+         writes none.",
     ),
     setting(
         "http.tokens",

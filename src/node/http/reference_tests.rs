@@ -12,7 +12,8 @@ Each node serves its own metrics in the Prometheus text format at `/metrics`, on
 curl http://127.0.0.1:7480/metrics
 ```
 
-A scraper on another machine needs TLS, and a certificate or a token with the right `read`. Counters start at 0 when
+After `meshwork init`, a scraper needs a token with the right `read`, or a certificate. On another machine it always
+needs one, and TLS. Counters start at 0 when
 the node starts. Most values are sums over the node's shards, which publish them twice a second. Labels never contain
 keys. [Monitoring](../operate/monitoring.md) says which metrics to watch.
 ";

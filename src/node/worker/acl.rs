@@ -35,12 +35,34 @@ impl Worker {
         traffic
     }
 
-    /// Writes the audit line for a change to the mesh, even a denied one. Callers in this process write their own.
-    pub(crate) fn note_change(&mut self, link: LinkId, id: u64, decoder: &mut Decoder<'_>) {
-        let Some(entry) = self.out.links.get(link).filter(|_| !link.is_local()) else { return };
-        let Some(change) = control::decode(id, decoder).ok().and_then(change_in) else { return };
-        let (caller, allowed) = (&entry.link.peer().name, matches!(entry.kind, LinkKind::Client { admin: true }));
-        tracing::info!(target: "meshwork::audit", caller, change, allowed, "change asked for by a client");
+    /// Returns whether a control request runs with an administrator's rights. A writer of a namespace has them for its
+    /// flush, because it may delete each key anyway.
+    ///
+    /// Each change gets an audit line, even a denied one. Callers in this process write their own.
+    ///
+    /// # Errors
+    /// Why the client may not flush the namespace.
+    pub(crate) fn authorize_control(
+        &mut self,
+        link: LinkId,
+        id: u64,
+        admin: bool,
+        decoder: &mut Decoder<'_>,
+    ) -> Result<bool, (Status, String)> {
+        let Some(entry) = self.out.links.get(link).filter(|_| !link.is_local()) else { return Ok(admin) };
+        let Ok(request) = control::decode::<AnyRequest>(id, decoder) else { return Ok(admin) };
+        let caller = &entry.link.peer().name;
+        let granted = match &request {
+            AnyRequest::Client(ClientControl::NamespaceFlush(name)) if !admin => {
+                refusal_of(&self.access.permission(caller, NamespaceId::of(name), true)).map_or(Ok(true), Err)
+            }
+            _ => Ok(admin),
+        };
+        if let Some(change) = change_in(request) {
+            let allowed = matches!(granted, Ok(true));
+            tracing::info!(target: "meshwork::audit", caller, change, allowed, "change asked for by a client");
+        }
+        granted
     }
 
     /// The status and the reason, if the client behind a link may not send this request.
@@ -56,15 +78,20 @@ impl Worker {
         if matches!(request.op, Op::Transact { .. }) {
             return Some((Status::Denied, "transactions need a certificate with the role node or admin".to_owned()));
         }
-        let permission = self.access.permission(&entry.link.peer().name, request.namespace, request.writes());
-        let status = match permission {
-            Permission::Granted => return None,
-            Permission::Denied(_) => Status::Denied,
-            Permission::Starting => Status::NotReady,
-            Permission::NoSuchNamespace => Status::NoSuchNamespace,
-        };
-        permission.refusal().map(|reason| (status, reason.to_owned()))
+        refusal_of(&self.access.permission(&entry.link.peer().name, request.namespace, request.writes()))
     }
+}
+
+/// The status and the reason, unless the permission is granted.
+#[inline]
+fn refusal_of(permission: &Permission) -> Option<(Status, String)> {
+    let status = match permission {
+        Permission::Granted => return None,
+        Permission::Denied(_) => Status::Denied,
+        Permission::Starting => Status::NotReady,
+        Permission::NoSuchNamespace => Status::NoSuchNamespace,
+    };
+    permission.refusal().map(|reason| (status, reason.to_owned()))
 }
 
 /// The words of the audit log for a request; `None` if it changes nothing.

@@ -4,6 +4,7 @@
 //! applies them afterwards, in order. They are rare, so they may allocate. Other threads forward control inputs to this
 //! one through its mailbox.
 
+mod lasting_rights;
 pub(crate) mod mesh_settings;
 
 use crate::config::Config;
@@ -373,6 +374,11 @@ impl Worker {
             && let Err(reason) =
                 declare::check(change, &RegionTrust::of(&self.endpoint.identity()), &control.view().regions)
         {
+            let reply = ControlReply::Refused { reason, denied: false };
+            return self.out.answer(caller.link, |buffer| control::encode(buffer, caller.id, &reply));
+        }
+        let refusal = lasting_rights::refusal(&self.out.shared.config.borrow(), &request);
+        if let Some(reason) = refusal.filter(|_| admin) {
             let reply = ControlReply::Refused { reason, denied: false };
             return self.out.answer(caller.link, |buffer| control::encode(buffer, caller.id, &reply));
         }

@@ -155,7 +155,13 @@ impl Worker {
                     self.on_inquiry(name, id, admin, question);
                     return Ok(());
                 }
-                self.note_change(name, id, &mut decoder.clone());
+                let admin = match self.authorize_control(name, id, admin, &mut decoder.clone()) {
+                    Ok(admin) => admin,
+                    Err((status, reason)) => {
+                        self.out.answer(name.0, |buffer| Reply::text(id, status, &reason).encode(buffer));
+                        return Ok(());
+                    }
+                };
                 if self.control.is_none() {
                     let message =
                         WorkerMessage::ClientControl { link: name.0, admin, frame: Bytes::copy_from_slice(frame) };

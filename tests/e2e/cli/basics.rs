@@ -234,7 +234,7 @@ fn bad_input_is_refused_with_what_was_wrong_and_changes_nothing() {
     mesh.cli(&["namespace", "show", "bad"]).ended(1);
     mesh.admin(&["namespace", "flush", "nowhere"]).ended(2).says(&["nowhere", "namespace list"]);
     mesh.admin(&["namespace", "delete", "default"]).ended(2).says(&["default", "flush it"]);
-    let denied = mesh.cli(&["namespace", "flush", "default"]);
+    let denied = mesh.cli(&["namespace", "delete", "default"]);
     assert!(denied.code() != 0, "{denied:?}");
     denied.says(&["admin", "meshwork cert"]);
     for key in ["large", "refused"] {

@@ -1,10 +1,11 @@
 //! `meshwork init` and `join`: three commands on three machines, refused tokens, and the renewal of certificates.
 
-use crate::support::command::{CommandOutput, finish};
+use crate::support::command::{CommandOutput, finish, finish_with};
+use crate::support::http;
 use crate::support::mesh::tcp_port;
 use crate::support::netns::{NetNamespace, Network};
 use crate::support::process::{Process, binary, clean};
-use crate::support::resp::Redis;
+use crate::support::resp::{Client, Redis};
 use crate::support::wait::{LIMIT, run, wait_for, wait_until};
 use meshwork_transport::{Authority, SignedCertificate, TlsFiles, issuer::IssuerConnector};
 use std::{
@@ -129,6 +130,58 @@ fn a_joining_node_gets_the_placement_of_init() {
 }
 
 #[test]
+fn a_mesh_of_init_shows_nothing_without_a_login_and_its_password_flushes() {
+    let (first, [http, redis]) = (Machine::new(None), [(); 2].map(|()| tcp_port()));
+    let sets = format!("--set http.listen=127.0.0.1:{http} --set resp.listen=127.0.0.1:{redis} --set cluster.n=1");
+    let small = "--set node.shards=1 --set memory.limit=64MiB";
+    let _node = first.start(&format!("init --nodes 1 {small} {} {sets}", on_loopback()));
+    first.until("check", |said| said.contains("1 member, alive"));
+    for path in ["/metrics", "/v1/status", "/v1/ns", "/v1/check", "/v1/ns/default/keys/k/explain"] {
+        let (status, body) = http::get(([127, 0, 0, 1], http).into(), path).unwrap();
+        assert!([401, 403].contains(&status), "{path}: {status} {body}");
+    }
+    first.run(&format!("check --local --http 127.0.0.1:{http}")).done();
+    let bundle = first.run(&format!("support-bundle help.tar --http 127.0.0.1:{http} -o json")).done().json();
+    assert!(bundle["parts"].as_array().unwrap().contains(&"metrics.txt".into()), "{bundle}");
+
+    let mut client = Client::connect(redis);
+    client.ask_until(&format!("AUTH {}", fs::read_to_string(first.file("redis-password")).unwrap().trim()), "+OK");
+    client.ask_until("SET page old", "+OK");
+    assert_eq!([client.ask("FLUSHDB"), client.ask("EXISTS page")], ["+OK", ":0"]);
+}
+
+#[test]
+fn a_join_token_reaches_no_log_no_printed_command_and_no_list_of_processes() {
+    const PREFIX: &str = "meshwork_join_";
+    let [first, second, third] = [(); 3].map(|()| Machine::new(None));
+    let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off";
+    let mut node = first.start(&format!("init {small} {}", on_loopback()));
+    let line = printed(&node, "meshwork join");
+    printed(&node, "listening on");
+    assert!(!node.said().contains(PREFIX), "{}", node.said());
+    let (bare, file) = line.split_once(" --token ").unwrap();
+    assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o077, 0);
+
+    let asked = first.run("token join").done().out;
+    let token = asked.lines().map(str::trim).find(|line| line.starts_with(PREFIX)).unwrap();
+    assert_eq!(asked.matches(PREFIX).count(), 1, "{asked}");
+    let join = format!("{bare} {} --no-start", on_loopback());
+    second.run(&join).ended(2).says(&["not a join token"]);
+    second.run(&format!("{join} --token missing")).ended(2).says(&["no file"]);
+    finish_with(second.command(&join), format!("{token}\n").as_bytes(), LIMIT).done();
+
+    // Without the first node, `join` keeps retrying.
+    node.kill();
+    let waiting = third.start(&format!("{join} --token {token}"));
+    wait_until("a retry", || waiting.said().contains("retrying"));
+    let arguments = fs::read_to_string(format!("/proc/{}/cmdline", waiting.pid())).unwrap();
+    assert!(arguments.contains("--no-start") && !arguments.contains(PREFIX), "{arguments}");
+
+    first.run("token join --revoke").done();
+    assert!(!Path::new(file).exists());
+}
+
+#[test]
 fn a_refused_join_changes_nothing_and_a_token_admits_only_its_nodes() {
     let (first, other) = (Machine::new(None), Machine::new(None));
     let small = "--set node.shards=1 --set memory.limit=64MiB --set http.listen=off --set node.zone=east";
@@ -136,6 +189,8 @@ fn a_refused_join_changes_nothing_and_a_token_admits_only_its_nodes() {
     assert_eq!(contents(first.home.path()), BTreeMap::new());
     let node = first.start(&format!("init --name one {small} {}", on_loopback()));
     let line = printed(&node, "meshwork join");
+    let (command, file) = line.rsplit_once(' ').unwrap();
+    let line = format!("{command} {}", fs::read_to_string(file).unwrap().trim());
     printed(&node, "listening on");
     for backed_up in ["authority", "redis-password"] {
         printed(&node, first.file(backed_up).to_str().unwrap());

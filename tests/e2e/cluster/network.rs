@@ -203,8 +203,8 @@ fn redis_clients_on_other_machines_need_tls_and_a_password_or_certificate() {
         assert!(tls(&["--user", "other", "--pass", &shop, "GET", "a"]).contains("NOAUTH"));
         assert!(tls(&["-a", "guess", "GET", "a"]).contains("WRONGPASS"));
         assert!(tls(&["-a", &viewer, "GET", "a"]).contains("NOPERM"));
-        assert!(tls(&["-a", &shop, "FLUSHDB"]).contains("NOPERM"), "a right of its own");
         assert_eq!(tls(&["--cert", cert, "--key", key, "GET", "a"]), "1", "a certificate of the mesh is enough");
+        assert_eq!(tls(&["-a", &shop, "FLUSHDB"]), "OK", "it may delete each key");
 
         assert!(said(&["GET", "a"]).contains("resp.allow_plaintext"), "the refusal names the setting");
         mesh.kill(0);

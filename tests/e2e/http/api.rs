@@ -339,7 +339,9 @@ fn without_a_token_a_local_caller_may_look_and_no_more() {
     assert_eq!(ask(&mesh, "GET", "/v1/check", "").0, 200);
     for (method, path, right) in [
         ("GET", "/v1/ns/default/keys/k", "data"),
+        ("GET", "/v1/ns/default/keys/k/explain", "data"),
         ("PUT", "/v1/ns/default/keys/k", "data"),
+        ("POST", "/v1/ns/default/flush", "data"),
         ("POST", "/v1/nodes/node-0/drain", "operate"),
         ("DELETE", "/v1/ns/default", "operate"),
     ] {

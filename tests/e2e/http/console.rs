@@ -268,7 +268,7 @@ fn settings_of_a_namespace_change_after_their_effect_was_shown() {
 fn limits_of_a_namespace_need_the_end_of_an_upgrade_and_a_refusal_keeps_what_was_entered() {
     let home = tempfile::tempdir().unwrap();
     let Some(browser) = browser("console limits", home.path()) else { return };
-    let mesh = open_mesh(1);
+    let mesh = Mesh::start(Plan { nodes: 1, kept: true, sets: vec!["http.open=admin"], ..Plan::default() });
     browser.open(&format!("http://{}/#/namespaces", mesh.nodes[0].http));
     browser.until("the namespace", "document.querySelector('tbody th')?.textContent == 'default'");
     browser.run(&click("Change"));

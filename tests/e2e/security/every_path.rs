@@ -21,8 +21,8 @@ const READS: &str = "BITCOUNT BITFIELD_RO BITPOS DBSIZE EXISTS EXPIRETIME GEODIS
 
 /// Commands that need the right to write it.
 const WRITES: &str = "APPEND BITFIELD BITOP BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH BZMPOP BZPOPMAX BZPOPMIN COPY DECR \
-     DECRBY DEL DELIFEQ EXPIRE EXPIREAT GEOADD GEOSEARCHSTORE GETDEL GETEX GETSET HDEL HEXPIRE HEXPIREAT HGETDEL \
-     HGETEX HINCRBY HINCRBYFLOAT HMSET HPERSIST HPEXPIRE HPEXPIREAT HSET HSETEX HSETNX INCR INCRBY INCRBYFLOAT \
+     DECRBY DEL DELIFEQ EXPIRE EXPIREAT FLUSHDB GEOADD GEOSEARCHSTORE GETDEL GETEX GETSET HDEL HEXPIRE HEXPIREAT \
+     HGETDEL HGETEX HINCRBY HINCRBYFLOAT HMSET HPERSIST HPEXPIRE HPEXPIREAT HSET HSETEX HSETNX INCR INCRBY INCRBYFLOAT \
      LINSERT LMOVE LMPOP LPOP LPUSH LPUSHX LREM LSET LTRIM MSET MSETNX PERSIST PEXPIRE PEXPIREAT PFADD PFMERGE \
      PSETEX RENAME RENAMENX RPOP RPOPLPUSH RPUSH RPUSHX SADD SDIFFSTORE SET SETBIT SETEX SETNX SETRANGE SINTERSTORE \
      SMOVE SORT SPOP SREM SUNIONSTORE UNLINK XACK XADD XAUTOCLAIM XCLAIM XDEL XGROUP XREADGROUP XSETID XTRIM ZADD \
@@ -31,9 +31,6 @@ const WRITES: &str = "APPEND BITFIELD BITOP BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH
 
 /// Commands that run a script. Each call of the script needs the right of its own command.
 const SCRIPTS: [&str; 6] = ["EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO"];
-
-/// Commands that need the right to operate.
-const OPERATIONS: [&str; 2] = ["FLUSHALL", "FLUSHDB"];
 
 /// Commands that every client may send. They must not reveal a key.
 const OPEN: &[&str] = &[
@@ -45,6 +42,7 @@ const OPEN: &[&str] = &[
     "DISCARD",
     "ECHO hello",
     "EXEC",
+    "FLUSHALL",
     "FUNCTION LIST",
     "HELLO 3",
     "INFO keyspace",
@@ -89,9 +87,10 @@ enum Needs {
     Nothing,
     Read,
     Data,
-    /// The right `read`, and the right to read the namespace.
+    /// The right `data`, and the right to read the namespace.
     Reader,
     Writer,
+    WriterOrOperate,
     Operate,
     /// The rights `operate` and `data`.
     Administrator,
@@ -125,6 +124,7 @@ const ROUTES: &[(&str, Needs)] = &[
     ("DELETE /v1/ns/{ns}/keys/{key}", Needs::Writer),
     ("PATCH /v1/ns/{ns}/keys/{key}", Needs::Writer),
     ("PUT /v1/ns/{ns}/keys/{key}", Needs::Writer),
+    ("POST /v1/ns/{ns}/flush", Needs::WriterOrOperate),
     ("DELETE /v1/ns/{ns}", Needs::Operate),
     ("DELETE /v1/plan", Needs::Operate),
     ("DELETE /v1/regions/{region}", Needs::Operate),
@@ -136,7 +136,6 @@ const ROUTES: &[(&str, Needs)] = &[
     ("POST /v1/nodes/{node}/undrain", Needs::Operate),
     ("POST /v1/nodes/{node}/weight", Needs::Operate),
     ("POST /v1/nodes/{node}/zone", Needs::Operate),
-    ("POST /v1/ns/{ns}/flush", Needs::Operate),
     ("POST /v1/plan/commit", Needs::Operate),
     ("POST /v1/plan/skip-dead", Needs::Operate),
     ("POST /v1/upgrade/finalize", Needs::Operate),
@@ -185,7 +184,7 @@ fn commands(guarded: &Guarded) {
     let listed = other.ask("COMMAND LIST").to_uppercase();
     let open = OPEN.iter().filter_map(|line| line.split(' ').next());
     let on_keys = READS.split(' ').chain(WRITES.split(' ')).chain(SCRIPTS);
-    let covered: BTreeSet<&str> = on_keys.chain(OPERATIONS).chain(open).collect();
+    let covered: BTreeSet<&str> = on_keys.chain(open).collect();
     let listed: BTreeSet<&str> = listed.trim_matches(['[', ']']).split(' ').collect();
     assert_eq!(listed.symmetric_difference(&covered).collect::<Vec<_>>(), [&""; 0], "add new commands to a table");
 
@@ -201,7 +200,7 @@ fn commands(guarded: &Guarded) {
         let line = with_arguments(&mut other, name);
         assert_eq!([is_denied(&mut other, &line), is_denied(&mut viewer, &line)], [true, false], "{line}");
     }
-    for name in WRITES.split(' ').chain(OPERATIONS) {
+    for name in WRITES.split(' ') {
         let line = with_arguments(&mut other, name);
         assert_eq!([is_denied(&mut other, &line), is_denied(&mut viewer, &line)], [true, true], "{line}");
     }
@@ -273,6 +272,7 @@ fn routes(guarded: &Guarded) {
             Needs::Data => (&["nobody", "ops"], &["other"]),
             Needs::Reader => (&["nobody", "ops", "other"], &["viewer", "shop", "ada"]),
             Needs::Writer => (&["nobody", "ops", "other", "viewer"], &[]),
+            Needs::WriterOrOperate => (&["nobody", "other", "viewer"], &[]),
             Needs::Operate => (&["nobody", "other", "shop"], &[]),
             Needs::Administrator => (&["nobody", "other", "shop", "ops"], &[]),
         };

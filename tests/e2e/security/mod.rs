@@ -3,6 +3,7 @@
 mod at_rest;
 mod ca_rotation;
 mod every_path;
+mod flush_and_defaults;
 mod guarded;
 mod malformed_input;
 mod outputs;

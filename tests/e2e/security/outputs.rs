@@ -63,6 +63,7 @@ fn secrets_reach_no_output_and_destructive_commands_are_audited() {
     for path in [format!("/v1/ns/db1/flush?auth={token}&pass=hunter2"), format!("/v1/ns/{token}/flush")] {
         assert_ne!(guarded.http(0, "ada", "POST", &path).0, 200);
     }
+    guarded.limit("db1", "viewer", "viewer");
     assert!(guarded.redis(0, "shop", 1).ask("FLUSHDB").starts_with("-NOPERM"));
     assert_eq!(guarded.redis(0, "ada", 1).ask("FLUSHALL"), "+OK");
     mesh.cli(&["namespace", "flush", "db1"]).ended(5);

@@ -24,6 +24,12 @@ fn restart_under_requests(kept: bool) {
         }
     }
     guarded.mesh.kill(2);
+    // A node without a disk closes `default` only after its configuration does.
+    for node in guarded.mesh.nodes[..2].iter().filter(|_| !kept) {
+        let table = "[[namespace]]\nname = 'default'\nmode = 'strict'\nreaders = ['shop', 'app']\nwriters = ['shop']\n";
+        std::fs::write(&node.config, std::fs::read_to_string(&node.config).unwrap() + table).unwrap();
+        node.process().signal(libc::SIGHUP);
+    }
     for (database, namespace) in ["default", "db1"].into_iter().enumerate() {
         guarded.limit(namespace, "shop,app", "shop");
         let mut shop = guarded.redis(0, "shop", database);

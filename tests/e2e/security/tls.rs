@@ -193,7 +193,8 @@ fn a_client_may_not_change_the_cluster_but_an_admin_may() {
 
 #[test]
 fn a_namespace_may_name_who_reads_and_who_writes_it() {
-    let mut mesh = Mesh::planned(Plan { nodes: 2, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    let mut mesh =
+        Mesh::planned(Plan { nodes: 2, kept: true, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
     let tokens = mesh.home().join("tokens");
     let [shop, guest] = ["shop", "guest"].map(|name| {
         let made = alone(mesh.home(), &["token", "create", name, "--rights", "data", "-o", "json"]).done().json();
@@ -250,9 +251,10 @@ fn a_namespace_may_name_who_reads_and_who_writes_it() {
     let explained =
         |headers: &str| http::send(mesh.nodes[0].http, "GET", &format!("{path}/explain"), headers, "").unwrap();
     assert_eq!(explained(&format!("Authorization: Bearer {}\r\n", shop[0])).0, 200);
-    for stranger in [&format!("Authorization: Bearer {}\r\n", guest[0]), ""] {
+    let of_guest_token = format!("Authorization: Bearer {}\r\n", guest[0]);
+    for (stranger, why) in [(&*of_guest_token, "may not read in default"), ("", "lacks the right")] {
         let (status, body) = explained(stranger);
-        assert!(status == 403 && body.contains("may not read in default"), "{stranger:?}: {status}: {body}");
+        assert!(status == 403 && body.contains(why), "{stranger:?}: {status}: {body}");
     }
     let mut redis = Client::connect(resp::port(&mesh.nodes[0]));
     assert_eq!(redis.ask(&format!("AUTH {}", shop[0])), "+OK");

@@ -39,7 +39,7 @@ pub(crate) fn options(memory: u64) -> Options {
     options
 }
 
-/// As `serve`, at port 6379 or the next free one. In a development mesh, clients may flush and create databases.
+/// As `serve`, at port 6379 or the next free one. In a development mesh, clients may create databases.
 pub(crate) fn serve_for_dev(
     link: &Arc<dyn LocalLink>,
     context: &Context,
@@ -50,7 +50,7 @@ pub(crate) fn serve_for_dev(
     let tls = Tls::files(&context.ca, &context.cert, &context.key);
     let builder = || Mesh::builder().local(link.clone()).seeds(context.seeds.clone()).tls(tls.clone());
     let mut options = options(memory);
-    (options.may_flush, options.may_create) = (true, true);
+    options.may_create = true;
     options.cluster = is_cluster.then_some(Ipv4Addr::LOCALHOST.into());
     (options.splits_keys, options.redirects) = (is_cluster, is_cluster);
     for port in PORT..PORT + PORTS {

@@ -88,7 +88,7 @@ pub(crate) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
     directory.write(directory::PASSWORD, &format!("{}\n", password.token))?;
     directory.write(directory::REDIS_TOKENS, &format!("{}\n", password.line))?;
     let console = add_console_token(&config, &address, &mut directory)?;
-    let join = (args.nodes > 1).then(|| JoinLine::create(&config, args.nodes - 1, &args.ttl)).transpose()?;
+    let join = (args.nodes > 1).then(|| JoinLine::create(&config, args.nodes - 1, &args.ttl, output)).transpose()?;
 
     let (ca, password_file) = (directory.join(directory::CA), directory.join(directory::PASSWORD));
     let redis_cli = config.resp.map(|listen| {
@@ -155,6 +155,8 @@ fn first_settings(args: &InitArgs, address: &OwnAddress, directory: &NodeDirecto
     if address.ip.is_loopback() {
         settings.set_default("http.listen", listen(7480));
     }
+    // A proxy on this machine would pass the rights of local callers on to its visitors.
+    settings.set_default("http.open", quoted("none"));
     settings.fix_path("resp.tokens", &directory.join(directory::REDIS_TOKENS));
     settings.set_default_path("http.tokens", &directory.join(directory::HTTP_TOKENS));
     if args.durable {
@@ -175,7 +177,7 @@ impl Initialized {
                  Only this machine has its authority and its Redis password. Back up both, and keep them secret:\n\n  \
                  {authority}\n  {password}"
             )),
-            Some(self.join.as_ref().map_or_else(|| alone.to_owned(), JoinLine::text)),
+            Some(self.join.as_ref().map_or_else(|| alone.to_owned(), JoinLine::text_for_log)),
             self.redis_cli.as_ref().map(|line| format!("When all nodes run, connect a Redis client:\n\n  {line}")),
             self.console.as_ref().map(|Console { url, token_file }| {
                 format!("The console is at {url}. Sign in with the token in {}.", token_file.display())

@@ -19,13 +19,20 @@ use meshwork_transport::{
 };
 use serde::de::DeserializeOwned;
 use std::{
+    ffi::OsString,
+    fs::File,
+    io::{self, BufRead, BufReader, Read},
     net::SocketAddr,
+    os::unix::process::CommandExt,
+    process::Command,
     time::{Duration, Instant, SystemTime},
 };
 
 /// Certificates are backdated by an hour. With a larger difference of the clocks, a new one would not be valid yet.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30 * 60);
 const RETRY_EVERY: Duration = Duration::from_millis(500);
+/// No line with a token is longer.
+const TOKEN_LINE_BYTES_MAX: u64 = 1024;
 /// The settings with token files, and their files in the node's directory.
 const TOKEN_FILES: [(&str, &str); 2] =
     [("resp.tokens", directory::REDIS_TOKENS), ("http.tokens", directory::HTTP_TOKENS)];
@@ -35,9 +42,9 @@ pub(crate) struct JoinArgs {
     /// The address of the first machine
     #[arg(value_name = "HOST:PORT")]
     issuer: String,
-    /// The token from `meshwork init` or `meshwork token join`
+    /// A file with the token of `init` or `token join`, or the token itself [default: read from stdin]
     #[arg(long, env = TOKEN_VARIABLE, hide_env_values = true)]
-    token: String,
+    token: Option<String>,
     /// How long to retry while the first machine does not answer
     #[arg(long, value_parser = units::span, default_value = "30s", value_name = "DURATION")]
     wait: Duration,
@@ -47,7 +54,7 @@ pub(crate) struct JoinArgs {
 
 /// `meshwork join`.
 pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
-    let (machine, token) = (&args.machine, args.checked_token()?);
+    let (machine, token) = (&args.machine, args.checked_token(output)?);
     let address = machine
         .advertise
         .as_deref()
@@ -91,12 +98,23 @@ pub(crate) async fn run(args: JoinArgs, output: Output) -> Result<(), Failure> {
 
 impl JoinArgs {
     /// Parses the token here, because clap would quote it in an error.
-    fn checked_token(&self) -> Result<JoinToken, Failure> {
-        let next = "copy the whole line that `meshwork init` or `meshwork token join` has printed";
+    fn checked_token(&self, output: Output) -> Result<JoinToken, Failure> {
+        let next = "copy the command and the whole token that `meshwork init` or `meshwork token join` has printed";
         if self.issuer.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
             return Err(Failure::usage(format!("{:?} is not HOST:PORT, like 10.0.0.1:7400", self.issuer)).next(next));
         }
-        self.token.parse().map_err(|why| Failure::usage(why).next(next))
+        let unusable = |why: String| Failure::usage(why).next(next);
+        let line = match self.token.as_deref().map(|given| (given, given.parse())) {
+            Some((given, Ok(token))) => return hide_from_process_list(given).map(|()| token),
+            Some((given, Err(why))) => {
+                File::open(given).and_then(first_line).map_err(|error| format!("{why}, and no file with one: {error}"))
+            }
+            None => {
+                output.say("Paste the join token, and press Enter:");
+                first_line(io::stdin()).map_err(|error| format!("cannot read the join token: {error}"))
+            }
+        };
+        line.and_then(|line| line.parse()).map_err(unusable)
     }
 
     /// Repeats a request until the issuer decides it, or `--wait` has passed.
@@ -126,6 +144,23 @@ impl JoinArgs {
             tokio::time::sleep(RETRY_EVERY).await;
         }
     }
+}
+
+fn first_line(input: impl Read) -> io::Result<String> {
+    BufReader::new(input.take(TOKEN_LINE_BYTES_MAX)).lines().next().unwrap_or(Ok(String::new()))
+}
+
+/// Restarts this command with the token in its variable, if the token is an argument. All users can read arguments.
+fn hide_from_process_list(token: &str) -> Result<(), Failure> {
+    let has_token = |word: &OsString| word.to_string_lossy().contains(token);
+    if !std::env::args_os().any(|word| has_token(&word)) {
+        return Ok(());
+    }
+    let words = std::env::args_os().skip(1).filter(|word| word != "--token" && !has_token(word));
+    let restart = |program| Command::new(program).args(words).env(TOKEN_VARIABLE, token).exec();
+    let error = std::env::current_exe().map_or_else(|error| error, restart);
+    Err(Failure::new(Exit::Failed, format!("cannot hide the token from the list of processes: {error}"))
+        .next("leave --token out, and paste the token"))
 }
 
 fn check_clock(issuer: SystemTime) -> Result<(), Failure> {

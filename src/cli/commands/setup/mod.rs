@@ -93,7 +93,7 @@ impl MachineArgs {
         format!("{}{start}\n\n  {}\n", context.unwrap_or_default(), serve_line(config))
     }
 
-    /// Replaces this process with the node, which also takes the token out of the list of processes.
+    /// Replaces this process with the node, which does not get the join token.
     fn start(&self, config: &Path) -> Result<(), Failure> {
         if self.no_start {
             return Ok(());

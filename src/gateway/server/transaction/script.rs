@@ -275,7 +275,7 @@ impl Transactions {
                     return refusal;
                 }
                 let names = ScriptCache::STORES.map(|store| store.name().to_owned());
-                let reply = flush::run(&self.shared, true, &names, true).await;
+                let reply = flush::run(&self.shared, &names, true).await;
                 self.shared.transactions.compiled.clear();
                 pubsub::commands::send_to_other_nodes(&self.shared.broker, Purpose::ScriptFlush, &[], &[]);
                 reply
