@@ -62,6 +62,8 @@ pub enum Purpose {
     Healing = 33,
     /// Leased reads, and the faults and requests of mix F28.
     Leases = 34,
+    /// The namespaces with volatile eviction, and the expiries of their writes.
+    Volatile = 35,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -110,18 +110,18 @@ fn short_seeds_judge_transactions_with_each_kind_of_fault() {
 #[test]
 fn links_to_a_dead_process_break_no_assumption_of_the_checkers() {
     for (seed, what) in [(0x2c9, "the time of a restarted node"), (0x55c, "the notice of a drained node")] {
-        assert_eq!(run(&Plan::of_seed(seed, None), &Recording::default()).findings, [], "{seed:x}: {what}");
+        assert_eq!(run(&Plan::without_volatile(seed, None), &Recording::default()).findings, [], "{seed:x}: {what}");
     }
 }
 
 #[test]
 fn a_loaded_value_keeps_its_place_in_the_ring_when_its_hold_changes() {
-    assert_eq!(run(&Plan::of_seed(0x84034, None), &Recording::default()).findings, []);
+    assert_eq!(run(&Plan::without_volatile(0x84034, None), &Recording::default()).findings, []);
 }
 
 #[test]
 fn a_starting_node_waits_for_the_time_of_a_peer_whose_pong_was_overtaken() {
-    assert_eq!(run(&Plan::of_seed(0x84722, None), &Recording::default()).findings, []);
+    assert_eq!(run(&Plan::without_volatile(0x84722, None), &Recording::default()).findings, []);
 }
 
 #[test]

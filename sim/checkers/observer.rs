@@ -15,7 +15,7 @@ use super::flushes::Flushes;
 use super::hints::Hints;
 use super::layout::Layouts;
 use super::leases::Leases;
-use super::replicas::Replicas;
+use super::replicas::{Evicts, Replicas};
 use super::set_aside::AsideFiles;
 use super::sync_state::{SyncState, Tree};
 use super::tier::Tiers;
@@ -43,10 +43,7 @@ use meshwork_core::{
         peer::{PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
     },
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Allowance for timers and clock drift.
 const SLACK: Time = 5 * MS;
@@ -160,7 +157,12 @@ pub struct Observer {
 
 impl Observer {
     /// An observer without observations.
-    pub fn new(assumptions: Assumptions, skew_max_ms: u64, memory: u64, evictable: BTreeSet<NamespaceId>) -> Self {
+    pub fn new(
+        assumptions: Assumptions,
+        skew_max_ms: u64,
+        memory: u64,
+        evictable: BTreeMap<NamespaceId, Evicts>,
+    ) -> Self {
         Self {
             findings: Vec::new(),
             probes: BTreeMap::new(),

@@ -46,6 +46,20 @@ const CLOCK_SLACK_MS: u64 = 200;
 /// The version of a derived write or a join lies at most so many ticks above the one that it was made from.
 const DERIVED_TICKS: u64 = 1 << 13;
 
+/// The entries that a namespace may evict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evicts {
+    /// Any entry.
+    All,
+    /// Entries with an expiry. Its eviction watermark does not apply to entries without an end.
+    Volatile,
+}
+
+/// Whether a namespace with this policy may forget an entry with this end, and keep only a watermark.
+fn may_forget(policy: Option<Evicts>, end: Wall) -> bool {
+    policy == Some(Evicts::All) || policy.is_some() && end < Wall(u64::MAX)
+}
+
 /// A replica's duty for a key.
 #[derive(Clone, Copy, Debug, Default)]
 struct Kept {
@@ -95,7 +109,7 @@ pub struct Replicas {
     assumptions: Assumptions,
     skew_max_ms: u64,
     /// Namespaces in which memory may be taken from entries.
-    evictable: BTreeSet<NamespaceId>,
+    evictable: BTreeMap<NamespaceId, Evicts>,
     /// The digest of the content that clients read, for each version in a linked namespace.
     contents: BTreeMap<(Version, Key), u128>,
     /// Namespaces that were linked to other regions.
@@ -148,7 +162,7 @@ fn dot_of(value: Option<&[u8]>, expires_at: Option<Wall>) -> Dot {
 
 impl Replicas {
     /// Nothing seen.
-    pub fn new(assumptions: Assumptions, skew_max_ms: u64, evictable: BTreeSet<NamespaceId>) -> Self {
+    pub fn new(assumptions: Assumptions, skew_max_ms: u64, evictable: BTreeMap<NamespaceId, Evicts>) -> Self {
         Self {
             assumptions,
             skew_max_ms,
@@ -298,8 +312,8 @@ impl Replicas {
         }
         let members = view.ring.as_ref().map_or(0, |ring| ring.members().len());
         let has_one_owner = |id| members == 1 || view.namespaces.get(id).is_some_and(|namespace| namespace.n == 1);
-        let evictable = &self.evictable;
-        self.kept.retain(|(of, (id, _)), _| *of != site.process || evictable.contains(id) || !has_one_owner(*id));
+        let keeps_garbage = |id| self.evictable.get(&id) != Some(&Evicts::All);
+        self.kept.retain(|(of, (id, _)), _| *of != site.process || !keeps_garbage(*id) || !has_one_owner(*id));
     }
 
     /// A shard is about to be given something else.
@@ -457,8 +471,8 @@ impl Replicas {
     fn wrote(&mut self, site: Site, place: Key, entry: &Entry<'_>) {
         let own = entry.version.actor == self.nodes[site.process as usize].1;
         if own
-            && self.evictable.contains(&place.0)
             && let Some(kept) = self.kept.get_mut(&(site.process, place))
+            && may_forget(self.evictable.get(&place.0).copied(), kept.end)
         {
             if entry.version > kept.version {
                 kept.end = kept.end.min(end_of(entry));
@@ -566,22 +580,25 @@ impl Replicas {
             return None;
         }
         let kept = self.kept.entry((site.process, incoming.key)).or_default();
+        let policy = self.evictable.get(&incoming.key.0).copied();
         // The very write that it said was over, or evicted, is no older one: it may hold it still, or take it back.
-        let same = version == kept.forgotten && (end <= incoming.wall || self.evictable.contains(&incoming.key.0));
+        let same = version == kept.forgotten && (end <= incoming.wall || policy.is_some());
         // The expiry of its own write, or of one acknowledged only after its disk had it, may not have been seen here.
         // In evictable namespaces the replica remembered only that write, until it expired.
         let own = kept.forgotten.actor == self.nodes[site.process as usize].1;
         let dot = self.dots.get(&(kept.forgotten, incoming.key));
         let ended = dot.map_or(own, |dot| dot.expires_at.is_some_and(|at| at <= incoming.wall));
-        let over = ended && self.evictable.contains(&incoming.key.0) && self.expired.contains(&site);
+        let over = ended && policy.is_some() && self.expired.contains(&site);
         // A ghost of what ended goes a minute later. A delete that comes then brings nothing back.
         let is_past = |at: Wall| at + limits::EXPIRY_GRACE <= incoming.wall;
         let is_past = [dot.and_then(|dot| dot.expires_at), kept.replaced_until].into_iter().flatten().any(is_past);
-        let buries = incoming.deletes && self.evictable.contains(&incoming.key.0) && is_past;
+        let buries = incoming.deletes && policy.is_some() && is_past;
         // An older typed value is joined into a newer one, and that counts as `Applied`.
         let has_pulled = self.pulled.get(&(site.process, incoming.key.1)).is_some_and(|it| *it >= kept.forgotten);
         let joins = incoming.is_typed && (kept.unanswered > kept.forgotten || has_pulled);
-        if version <= kept.forgotten && version > kept.version && !same && !over && !buries && !joins {
+        // The vote "absent" names a watermark, and that does not keep out an entry without an end.
+        let is_spared = policy == Some(Evicts::Volatile) && end == Wall(u64::MAX);
+        if version <= kept.forgotten && version > kept.version && !same && !over && !buries && !joins && !is_spared {
             let what = format!(
                 "{site:?} took version {version}, which ends at {} ms, at {} ms, and had said that it forgot up to {}",
                 end.0 as i64 - EPOCH_MS as i64,
@@ -604,7 +621,7 @@ impl Replicas {
             kept.deleted = kept.deleted.max(version);
         }
         // An evictable predecessor may be gone, and its expiry with it: then only this entry's own expiry is owed.
-        let evictable = self.evictable.contains(&incoming.key.0);
+        let evictable = may_forget(policy, kept.end);
         // An expired entry may be forgotten when an older one comes: then only the older one is owed.
         let anew = is_over(kept.end, incoming.wall, evictable);
         // The successor of an entry that was collected early does not inherit its end.
@@ -638,7 +655,7 @@ impl Replicas {
             }
             Found::Refused(_) => return None,
         };
-        let evictable = self.evictable.contains(&incoming.key.0);
+        let evictable = may_forget(self.evictable.get(&incoming.key.0).copied(), kept.end);
         let over = is_over(kept.end, incoming.wall, evictable);
         // A shard's own writes are not seen here. One with an expiry may have replaced this entry and expired since; in
         // evictable namespaces the replaced entry was perhaps already evicted, so that nothing remembers it.

@@ -120,8 +120,11 @@ pub struct NamespaceConfig {
     pub w: u8,
     /// Whether only Ready owners vote.
     pub strict: bool,
-    /// Whether entries may be evicted.
+    /// Whether any entry may be evicted.
     pub eviction: bool,
+    /// Whether only the entries with an expiry may be.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub volatile: bool,
     /// The default TTL, ms.
     pub ttl_default_ms: Option<u64>,
     /// When a replica acknowledges a write.
@@ -347,6 +350,7 @@ fn space(stream: &mut Stream, at: u64, cluster_n: u8) -> NamespaceConfig {
         w,
         strict,
         eviction: stream.chance(600),
+        volatile: false,
         ttl_default_ms: stream.chance(150).then(|| stream.between(500, 60_000)),
         ack: Ack::Mem,
     }

@@ -77,6 +77,7 @@ pub(crate) fn configure(seed: u64, config: Config) -> Config {
         w: n / 2 + 1,
         strict: stream.chance(400),
         eviction: at == 0,
+        volatile: false,
         ttl_default_ms: None,
         ack: if disks { stream.pick(&[Ack::Mem, Ack::Log, Ack::Fsync]) } else { Ack::Mem },
     };

@@ -39,6 +39,7 @@ fn configure(seed: u64, config: Config) -> Config {
         w,
         strict: false,
         eviction,
+        volatile: false,
         ttl_default_ms: None,
         ack: Ack::Mem,
     };

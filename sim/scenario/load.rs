@@ -29,6 +29,7 @@ pub(crate) fn configure(seed: u64, config: Config) -> Config {
         w: 2,
         strict: stream.chance(300),
         eviction: true,
+        volatile: false,
         ttl_default_ms: None,
         ack: Ack::Mem,
     };

@@ -21,6 +21,7 @@ pub mod regions;
 pub mod tier;
 pub(crate) mod tombstone_gc;
 pub mod transactions;
+mod volatile;
 pub mod workload;
 
 use crate::scenario::config::Config;
@@ -154,6 +155,11 @@ impl Mix {
 impl Plan {
     /// The plan of `seed`. Without `mix`, one seed in four draws its own.
     pub fn of_seed(seed: u64, mix: Option<Mix>) -> Self {
+        volatile::convert(Self::without_volatile(seed, mix))
+    }
+
+    /// The plan that `seed` has if it draws no volatile eviction.
+    pub fn without_volatile(seed: u64, mix: Option<Mix>) -> Self {
         let mut config = config::draw(seed, mix);
         if mix == Some(Mix::F25) {
             return regions::draw(seed, config);

@@ -43,6 +43,9 @@ pub struct Regions {
     pub backlog_max: Option<u64>,
     /// What `Space::Pages` sends.
     pub pages_send: SendMode,
+    /// `Space::Cache` evicts only the entries with an expiry.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_volatile_cache: bool,
     /// What happens before the regions are linked; `None`: they are linked at their boot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prelude: Option<Prelude>,
@@ -253,13 +256,15 @@ impl Regions {
         let mesh = &self.meshes[usize::from(region)];
         let seed = rng::draw(plan.seed, Purpose::Regions, &[u64::MAX, region.into(), is_rebuilt.into()]);
         let (nodes, n, w) = (mesh.shards.len() as u16, mesh.n, mesh.n / 2 + 1);
+        let is_volatile = |space| space == Space::Cache && self.has_volatile_cache;
         let space = |space: Space| NamespaceConfig {
             name: space.name().to_owned(),
             n,
             r: n + 1 - w,
             w,
             strict: mesh.strict,
-            eviction: space != Space::Store,
+            eviction: space != Space::Store && !is_volatile(space),
+            volatile: is_volatile(space),
             ttl_default_ms: None,
             ack: mesh.ack,
         };
@@ -356,6 +361,7 @@ pub(crate) fn draw(seed: u64, mut config: Config) -> Plan {
         bytes_per_second: stream.chance(200).then(|| stream.pick(&[30_000, 100_000, 1_000_000])),
         backlog_max: stream.chance(300).then(|| stream.pick(&[700, 2_000, 6_000])),
         pages_send: if stream.chance(250) { SendMode::Deletes } else { SendMode::Invalidations },
+        has_volatile_cache: false,
         prelude,
         faults,
         ops,

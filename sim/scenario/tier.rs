@@ -230,7 +230,7 @@ mod tests {
     #[test]
     fn some_seeds_draw_a_tier_and_the_others_keep_their_plan() {
         let (with, without): (Vec<Plan>, Vec<Plan>) =
-            (0..200).map(|seed| Plan::of_seed(seed, None)).partition(|plan| plan.config.tier.is_some());
+            (0..200).map(|seed| Plan::without_volatile(seed, None)).partition(|plan| plan.config.tier.is_some());
         assert!((5..40).contains(&with.len()), "{} of 200", with.len());
         assert!(with.iter().all(|plan| plan.check().is_ok()));
         assert!(without.iter().all(|plan| *plan == Plan::without_tier(plan.seed, None)));

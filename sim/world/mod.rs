@@ -39,6 +39,7 @@ mod transactions;
 
 use crate::checkers::Invariant;
 use crate::checkers::observer::{ObservedInput, Observer};
+use crate::checkers::replicas::Evicts;
 use crate::record::history::Event as Recorded;
 use crate::record::timeline::Timeline;
 use crate::record::trace::Trace;
@@ -59,6 +60,8 @@ use crate::world::regions::driver::{Output, RegionDriver};
 use crate::world::sessions::Sessions;
 use crate::world::transactions::Senders;
 use bytes::BytesMut;
+use meshwork_core::config::Founding;
+use meshwork_core::mesh_settings::MeshDefaults;
 use meshwork_core::value::large::Limits;
 use meshwork_core::{
     config::{NodeConfig, WhenCutOff},
@@ -229,8 +232,9 @@ impl<'p> Cluster<'p> {
         });
         let machines: Vec<Machine> = machines.collect();
         let assumptions = Assumptions::of(config, &plan.faults);
-        let evictable =
-            config.spaces.iter().filter(|space| space.eviction).map(|space| NamespaceId::of(&space.name)).collect();
+        let evicting = config.spaces.iter().filter(|space| space.eviction || space.volatile);
+        let policy = |is_volatile| if is_volatile { Evicts::Volatile } else { Evicts::All };
+        let evictable = evicting.map(|space| (NamespaceId::of(&space.name), policy(space.volatile))).collect();
         Self {
             network: Network::new(plan.seed, config.network.clone(), machines.len()),
             machines,
@@ -591,6 +595,14 @@ impl<'p> Cluster<'p> {
             settings.healing.remove_after = healing.remove_after_ms.map(Duration::from_millis);
             settings.healing.when_cut_off = if healing.fences { WhenCutOff::Fence } else { WhenCutOff::Serve };
         }
+        // The policy needs a feature, which a mesh has from its founding.
+        settings.founding = config.spaces.iter().any(|space| space.volatile).then(|| Founding {
+            defaults: MeshDefaults::fitting(config.memory),
+            eviction: "volatile",
+            guards_tokens: false,
+            first_database: None,
+            namespace: None,
+        });
         settings.name.clone_from(&on.name);
         settings.zone = format!("z{}", on.of % config.zones);
         settings.shards = config.shards[usize::from(on.of)];

@@ -224,6 +224,9 @@ impl Cluster<'_> {
         namespace.eviction = if space.eviction { Eviction::On } else { Eviction::None };
         namespace.ttl_default = space.ttl_default_ms;
         namespace.ack = space.ack;
+        if space.volatile {
+            namespace = namespace.with_eviction_name("volatile").expect("it is a policy");
+        }
         namespace.with_reads(if self.plan.config.has_leases { Reads::Leased } else { Reads::Quorum })
     }
 

@@ -33,11 +33,15 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Whether this is a different mesh from `own` and appears to be running. A killed mesh leaves its context behind,
-    /// but frees its ports.
-    fn runs_beside(&self, own: &Self) -> bool {
+    /// Whether this mesh of `dev` appears to be running. A killed one leaves its context behind, but frees its ports.
+    fn is_running(&self) -> bool {
         let is_free = |seed: &String| seed.parse::<SocketAddr>().is_ok_and(|seed| UdpSocket::bind(seed).is_ok());
-        self.ca.exists() && !self.seeds.iter().any(|seed| own.seeds.contains(seed) || is_free(seed))
+        self.ca.exists() && !self.seeds.iter().any(is_free)
+    }
+
+    /// Whether this is a running mesh of `dev`, and another than `own`.
+    fn runs_beside(&self, own: &Self) -> bool {
+        !self.seeds.iter().any(|seed| own.seeds.contains(seed)) && self.is_running()
     }
 }
 
@@ -156,6 +160,13 @@ fn choose(args: &ClientArgs, contexts: &Contexts) -> Result<Context, Failure> {
     if let (Some(name), None) = (&args.context, context) {
         return Err(Failure::usage(format!("there is no context {name:?}")).next("`meshwork context ls` lists them"));
     }
+    // The manual's commands for a mesh of `dev` name no context, and must not change another mesh.
+    if let Some(current) = name.filter(|name| args.context.is_none() && args.seeds.is_empty() && !is_of_dev(name))
+        && contexts.contexts.get(DEV).is_some_and(Context::is_running)
+    {
+        return Err(Failure::usage(format!("`meshwork dev` is running, and the current context is {current:?}"))
+            .next(format!("say which mesh you mean: add --context {DEV} or --context {current}")));
+    }
     let file = |given: &Option<PathBuf>, of: fn(&Context) -> &PathBuf, flag: &str| {
         given.clone().or_else(|| context.map(|context| of(context).clone())).ok_or_else(|| {
             Failure::usage(format!("{flag} is not given, and there is no current context"))
@@ -178,6 +189,11 @@ fn choose(args: &ClientArgs, contexts: &Contexts) -> Result<Context, Failure> {
         cert: file(&args.cert, |context| &context.cert, "--cert")?,
         key: file(&args.key, |context| &context.key, "--key")?,
     })
+}
+
+/// Whether a context is that of `dev`, or of one of its regions.
+fn is_of_dev(name: &str) -> bool {
+    name.strip_prefix(DEV).is_some_and(|rest| matches!(rest, "" | "-eu" | "-us" | "-ap"))
 }
 
 /// Makes a new mesh the current context, and returns the context's name. It is `cluster`, with a number if another mesh
@@ -229,8 +245,6 @@ pub(crate) struct DevContext {
     path: PathBuf,
     name: String,
     context: Context,
-    /// The context of an earlier `dev`, written back when this one stops.
-    before: Option<Context>,
     /// Whether it became the current one.
     pub(crate) current: bool,
 }
@@ -240,22 +254,31 @@ pub(crate) const DEV: &str = "dev";
 /// The variable that `dev` sets for its command: the seeds of its mesh.
 pub(crate) const INSIDE_DEV: &str = "MESHWORK_DEV";
 
-/// Writes a context of `dev`. Returns `None` if there is no home directory, or if `yields` is set and another running
-/// `dev` has the context.
-pub(crate) fn write_dev_context(name: &str, context: Context, yields: bool) -> Result<Option<DevContext>, Failure> {
-    let Some(path) = path() else { return Ok(None) };
-    if yields && Contexts::load(&path)?.contexts.get(name).is_some_and(|other| other.runs_beside(&context)) {
-        return Ok(None);
-    }
-    write_dev_context_at(path, name, context).map(Some)
+/// Writes a context of `dev`. Returns `None` if there is no home directory, or if another running `dev` has the
+/// context. Unless the mesh `is_for_terminals`, that also holds if another context is current.
+pub(crate) fn write_dev_context(
+    name: &str,
+    context: Context,
+    is_for_terminals: bool,
+) -> Result<Option<DevContext>, Failure> {
+    path().map_or(Ok(None), |path| write_dev_context_at(path, name, context, is_for_terminals))
 }
 
-fn write_dev_context_at(path: PathBuf, name: &str, context: Context) -> Result<DevContext, Failure> {
+fn write_dev_context_at(
+    path: PathBuf,
+    name: &str,
+    context: Context,
+    is_for_terminals: bool,
+) -> Result<Option<DevContext>, Failure> {
     let mut contexts = Contexts::load(&path)?;
-    let before = contexts.contexts.insert(name.to_owned(), context.clone());
+    let is_taken = contexts.contexts.get(name).is_some_and(|other| other.runs_beside(&context));
+    if is_taken || !is_for_terminals && contexts.current.as_deref().is_some_and(|current| !is_of_dev(current)) {
+        return Ok(None);
+    }
+    contexts.contexts.insert(name.to_owned(), context.clone());
     let current = name == DEV && contexts.current.get_or_insert_with(|| DEV.to_owned()) == DEV;
     contexts.store(&path)?;
-    Ok(DevContext { path, name: name.to_owned(), context, before, current })
+    Ok(Some(DevContext { path, name: name.to_owned(), context, current }))
 }
 
 impl Drop for DevContext {
@@ -264,10 +287,7 @@ impl Drop for DevContext {
         let Ok(mut contexts) = Contexts::load(&self.path) else { return };
         if contexts.contexts.get(&self.name) == Some(&self.context) {
             contexts.contexts.remove(&self.name);
-            match self.before.take().filter(|before| before.runs_beside(&self.context)) {
-                Some(before) => drop(contexts.contexts.insert(self.name.clone(), before)),
-                None => contexts.current = contexts.current.filter(|current| *current != self.name),
-            }
+            contexts.current = contexts.current.filter(|current| *current != self.name);
             let _ = contexts.store(&self.path);
         }
     }
@@ -316,34 +336,35 @@ mod tests {
     fn a_lent_context_is_taken_away_again_and_a_users_choice_stays() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("meshwork").join("contexts.toml");
-        let dev_context = write_dev_context_at(path.clone(), DEV, context("a:1")).unwrap();
-        assert!(dev_context.current);
-        let later = write_dev_context_at(path.clone(), DEV, context("a:2")).unwrap();
-        drop(dev_context);
-        assert_eq!(Contexts::load(&path).unwrap().contexts[DEV], context("a:2"), "a later dev's context stays");
-        drop(later);
-        assert_eq!(Contexts::load(&path).unwrap(), Contexts::default(), "the first has stopped: it does not come back");
-
-        let mut alive = context("a:3");
-        alive.ca = directory.path().to_owned();
-        let first = write_dev_context_at(path.clone(), DEV, alive.clone()).unwrap();
-        drop(write_dev_context_at(path.clone(), DEV, context("a:4")).unwrap());
-        assert_eq!(Contexts::load(&path).unwrap().contexts[DEV], alive, "the first goes on, and has its context back");
+        let write =
+            |context, is_for_terminals| write_dev_context_at(path.clone(), DEV, context, is_for_terminals).unwrap();
+        let alive = Context { ca: directory.path().to_owned(), ..context("a:3") };
+        let first = write(alive.clone(), true).unwrap();
+        assert!(first.current);
+        assert!(write(context("a:4"), true).is_none(), "a second dev leaves the context to the first");
+        assert_eq!(Contexts::load(&path).unwrap().contexts[DEV], alive);
         drop(first);
+        assert_eq!(Contexts::load(&path).unwrap(), Contexts::default());
 
         let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let killed = Context { seeds: vec![port.to_string()], ..alive };
-        std::mem::forget(write_dev_context_at(path.clone(), DEV, killed).unwrap());
-        drop(write_dev_context_at(path.clone(), DEV, context("a:5")).unwrap());
-        assert_eq!(Contexts::load(&path).unwrap(), Contexts::default(), "a killed one does not come back");
+        std::mem::forget(write(Context { seeds: vec![port.to_string()], ..alive.clone() }, true));
+        drop(write(context("a:5"), true).unwrap());
+        assert_eq!(Contexts::load(&path).unwrap(), Contexts::default(), "a killed one loses its context");
 
         let mine =
             Contexts { current: Some("prod".into()), contexts: BTreeMap::from([("prod".into(), context("p:1"))]) };
         mine.store(&path).unwrap();
-        let dev_context = write_dev_context_at(path.clone(), DEV, context("a:1")).unwrap();
+        assert!(write(alive.clone(), false).is_none(), "a mesh for one command disturbs no other terminal");
+        let dev_context = write(alive, true).unwrap();
         assert!(!dev_context.current, "the user's choice is not overridden");
+        let choose = |name: Option<&str>| {
+            let args = ClientArgs { context: name.map(str::to_owned), ..ClientArgs::default() };
+            choose(&args, &Contexts::load(&path).unwrap()).map(|it| it.seeds.concat())
+        };
+        assert!(choose(None).unwrap_err().to_string().contains("--context dev or --context prod"));
+        assert_eq!([Some("prod"), Some(DEV)].map(|name| choose(name).unwrap()), ["p:1", "a:3"]);
         drop(dev_context);
-        assert_eq!(Contexts::load(&path).unwrap(), mine);
+        assert_eq!((Contexts::load(&path).unwrap(), choose(None).unwrap()), (mine, "p:1".to_owned()));
     }
 
     #[test]

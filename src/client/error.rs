@@ -178,6 +178,12 @@ impl Error {
                 parts.text = format!("there is no namespace `{namespace}`");
                 parts.hint = Some(format!("create it: `meshwork namespace create {namespace}`"));
             }
+            if parts.kind == ErrorKind::OutOfMemory && parts.hint.is_none() {
+                parts.hint = Some(format!(
+                    "delete keys or give them an expiry, raise memory.limit or the namespace's memory_max, or let any \
+                     key be evicted: `meshwork namespace set {namespace} --eviction on`"
+                ));
+            }
             parts.namespace = Some(namespace.clone());
             parts.key = key.map(Bytes::copy_from_slice);
         })

@@ -63,6 +63,8 @@ pub struct HealingConfig {
 pub struct Founding {
     /// Its defaults.
     pub defaults: MeshDefaults,
+    /// The eviction policy of the namespace `default`, as in `Namespace::eviction_name`.
+    pub eviction: &'static str,
     /// See `MeshSettings::guards_tokens`.
     pub guards_tokens: bool,
     /// The namespace of database 0, if it is not `default`.

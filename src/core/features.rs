@@ -3,7 +3,7 @@
 //! Every node announces the features that its version knows. The mesh remembers the newest announcement of each node,
 //! including down ones. A feature is *on* once all members have announced it and an operator has run `upgrade
 //! finalize`. It is never turned off again. Until then, every node can be downgraded and keeps its data. A new mesh
-//! turns on all common features by itself, a minute after its first layout (`node::features`).
+//! has the features of 0.1.4 from its first layout, and turns on later ones by itself (`node::features`).
 //!
 //! Code that uses a feature makes one of two checks:
 //!
@@ -191,6 +191,13 @@ impl FeatureNames {
     /// The features that this build announces.
     pub fn own() -> Self {
         Self { known: FeatureSet::all(), unknown: BTreeSet::new() }
+    }
+
+    /// The features that are on from a mesh's first layout. A founder may yet meet a mesh of 0.1.4 that it has missed,
+    /// whose nodes would fence themselves at a later feature.
+    pub(crate) fn of_founding() -> Self {
+        let known = Feature::ALL.into_iter().filter(|feature| feature.bit() <= Feature::StateChanges.bit());
+        Self { known: known.collect(), unknown: BTreeSet::new() }
     }
 
     /// In alphabetical order.

@@ -111,7 +111,7 @@ def caches(binary: pathlib.Path, valkey: pathlib.Path, mib: int) -> Iterator[lis
         folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="meshwork-hit-ratio-")))
         node = Node(binary, folder / "node", mib)
         stack.callback(node.close)
-        node.start()
+        node.start().admin("namespace", "set", "default", "--eviction", "on")
         port = free_ports(1)[0]
         settings = f"--bind 127.0.0.1 --port {port} --maxmemory {mib}mb --maxmemory-policy allkeys-lru".split()
         command = [str(valkey), *settings, "--save", ""]

@@ -56,7 +56,7 @@ def measure(binary: str, reads: str) -> str:
         contextlib.closing(LoadedMesh(binary, f"{folder}/mesh", 3, "64MiB")) as mesh,
     ):
         mesh.start_finalized()
-        mesh.admin("namespace", "set", "default", "--reads", reads)
+        mesh.admin("namespace", "set", "default", "--reads", reads, "--eviction", "on")
         time.sleep(SETTLED)
         with contextlib.closing(Client(0)) as client:
             for number in range(WARM_UP):

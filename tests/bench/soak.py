@@ -80,6 +80,7 @@ def main() -> int:
         closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, MEMORY_LIMIT)) as mesh,
     ):
         mesh.start_finalized()
+        mesh.admin("namespace", "set", "default", "--eviction", "on")
         for minute in range(1, options.minutes + 1):
             errors = load_for_a_minute(draw)
             sizes = [resident_megabytes(process.pid) for process in mesh.processes]

@@ -122,7 +122,7 @@ class Bench:
     @contextlib.contextmanager
     def meshwork(self, name: str, tier: str) -> Iterator[Server]:
         with contextlib.closing(Node(self.binary, self.folder / name, self.scale, tier)) as node:
-            node.start()
+            node.start().admin("namespace", "set", "default", "--eviction", "on")
             node.wait("the Redis port", lambda: "redis://" in node.said(0))
             yield Server(self.folder / "load", "resp", node.port, node.processes[0].pid, node.stats)
 

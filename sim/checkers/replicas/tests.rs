@@ -13,7 +13,7 @@ fn replicas() -> Replicas {
     let mut replicas = Replicas::new(
         Assumptions { clocks: true, memories: true, identities: true, rising: true },
         50,
-        BTreeSet::new(),
+        BTreeMap::new(),
     );
     replicas.on_start(NodeId(1), ActorId(1), Hlc(0), false);
     replicas
@@ -114,7 +114,7 @@ fn of_what_its_own_write_replaced_where_memory_is_taken_no_more_than_that_writes
         let mut replicas = replicas();
         replicas.nodes[0].1 = ActorId(7);
         if evictable {
-            replicas.evictable.insert(NamespaceId(1));
+            replicas.evictable.insert(NamespaceId(1), Evicts::All);
         }
         assert_eq!(took(&mut replicas, 10, 11, None), None);
         assert_eq!(replicas.on_sent(20 * MS, SITE, &own(15, 5_000)), None);
@@ -152,7 +152,7 @@ fn what_was_forgotten_is_not_taken_again() {
     assert_eq!(says(&mut replicas, 60, Found::Absent { forgotten: version(40) }), None);
     assert!(took(&mut replicas, 39, 61, Some(60)).is_some());
     assert_eq!(took(&mut replicas, 40, 62, Some(60)), None, "it is over, as was said");
-    replicas.evictable.insert(NamespaceId(1));
+    replicas.evictable.insert(NamespaceId(1), Evicts::All);
     replicas.on_expired(SITE);
     assert_eq!(replicas.on_sent(70 * MS, SITE, &replicate(3, 65, Some(5_000))), None);
     assert_eq!(says(&mut replicas, 71, Found::Absent { forgotten: version(65) }), None);

@@ -115,7 +115,7 @@ async function settings(it, path, mesh) {
 }
 
 const COPIES_MAX = 8;
-const NEW = { n: 3, r: 2, w: 2, mode: "sloppy", eviction: "on", readers: [], writers: [] };
+const NEW = { n: 3, r: 2, w: 2, mode: "sloppy", eviction: "volatile", readers: [], writers: [] };
 
 function form(note) {
   const create = async (event) => {

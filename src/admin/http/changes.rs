@@ -173,6 +173,9 @@ pub(super) async fn create(
     if !fields(&body)?.contains_key("value_max") {
         new.0.value_max = crate::manage::mesh_settings::default_value_max(&mesh, &target.namespace).await?;
     }
+    if !fields(&body)?.contains_key("eviction") {
+        new.0 = new.0.with_usual_eviction(&namespaces::all(&mesh).await?);
+    }
     let namespace = match new {
         (namespace, true) => namespace,
         (namespace, false) => mesh.fitting(namespace).await.map_err(Error::from)?,

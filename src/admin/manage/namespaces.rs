@@ -3,7 +3,7 @@
 //! A flush or deletion is complete when every live member has applied it, in memory and on disk. A member that is down
 //! applies it before it serves again.
 
-use crate::manage::settings::{lease_warning, merge_warning, volatile_warning};
+use crate::manage::settings::{lease_warning, merge_warning};
 use crate::{Error, manage::relink, rpc};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
 use meshwork_core::{namespace::Namespace, value::Hlc};
@@ -155,10 +155,7 @@ async fn is_from_first_use(mesh: &Mesh, name: &str) -> Result<bool, Error> {
 /// No node answered.
 pub async fn warnings_of_creating(mesh: &Mesh, namespace: &Namespace) -> Result<Vec<String>, Error> {
     let of_link = relink::warning(mesh, &[], namespace).await?;
-    Ok([of_link, lease_warning(namespace), merge_warning(namespace), volatile_warning(namespace)]
-        .into_iter()
-        .flatten()
-        .collect())
+    Ok([of_link, lease_warning(namespace), merge_warning(namespace)].into_iter().flatten().collect())
 }
 
 /// Creates a namespace, and waits until all members that are up know of it, because the next request may reach any of

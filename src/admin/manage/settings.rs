@@ -4,10 +4,10 @@
 
 use crate::manage::changes::Changed;
 use crate::manage::namespaces::{self, object};
-use crate::{Error, rpc, units};
+use crate::{Error, members, rpc, units};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
 use meshwork_core::features::Feature;
-use meshwork_core::namespace::{MergeMode, Namespace, Reads, SendMode};
+use meshwork_core::namespace::{Eviction, MergeMode, Namespace, Reads, SendMode};
 use serde_json::{Map, Value};
 
 /// The settings that can change, in display order.
@@ -46,9 +46,34 @@ pub struct Prepared {
 /// Describes the effect of applying these JSON `settings` to the named namespace.
 ///
 /// # Errors
-/// No node answered, the namespace does not exist, or a setting is unknown, fixed or invalid.
+/// No node answered, the namespace does not exist, or a setting is unknown, fixed or invalid. Or the namespace has
+/// evicted entries, and would no longer evict those without an expiry.
 pub async fn prepare(mesh: &Mesh, name: &str, settings: Map<String, Value>) -> Result<Prepared, Error> {
-    judge(namespaces::one(mesh, name).await?, settings)
+    let prepared = judge(namespaces::one(mesh, name).await?, settings)?;
+    if prepared.before.eviction == Eviction::On && prepared.after.eviction != Eviction::On {
+        check_nothing_evicted(mesh, name).await?;
+    }
+    Ok(prepared)
+}
+
+/// Owners evict by themselves, so one may hold a value whose successor the others have evicted. Only the policy `on`
+/// keeps such a value from returning.
+async fn check_nothing_evicted(mesh: &Mesh, name: &str) -> Result<(), Error> {
+    let mut up = rpc::status(mesh).await?.members;
+    up.retain(|member| member.role != "removed" && member.health != "down");
+    let reports = members::ask(mesh, up).await;
+    let mut figures = reports.iter().flat_map(|it| &it.reported).flat_map(|status| status.namespaces.iter().flatten());
+    if !figures.any(|it| it.name == name && it.has_evicted) {
+        return Ok(());
+    }
+    Err(Error::Refused {
+        what: format!(
+            "{name} has evicted entries, so under another policy older values could return, and keys could lack copies"
+        ),
+        next: format!(
+            "run `meshwork namespace flush {name}`, and change the policy then; to keep its keys, back it up first"
+        ),
+    })
 }
 
 fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Error> {
@@ -129,18 +154,8 @@ pub(crate) fn merge_warning(namespace: &Namespace) -> Option<String> {
     })
 }
 
-/// Warns if `eviction = volatile` spares no new key.
-pub(crate) fn volatile_warning(namespace: &Namespace) -> Option<String> {
-    (namespace.evicts_volatile() && namespace.ttl_default.or(namespace.ttl_max).is_some())
-        .then(|| "With ttl_default or ttl_max every new key has an expiry, so a queue can be evicted, too.".to_owned())
-}
-
 fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {
-    let mut warnings = Vec::from_iter(volatile_warning(after).filter(|_| volatile_warning(before).is_none()));
-    if before.eviction_name() == "on" && after.evicts_volatile() {
-        let advice = "If this namespace has evicted keys, flush it: an older value without an expiry could return.";
-        warnings.push(advice.to_owned());
-    }
+    let mut warnings = Vec::new();
     let sees_all = |namespace: &Namespace| namespace.r + namespace.w > namespace.n;
     if sees_all(before) && !sees_all(after) {
         warnings.push("A read can miss the newest write: r + w is not above n.".to_owned());

@@ -300,7 +300,7 @@ fn nearly_full(status: &NodeStatus) -> Option<Finding> {
              be collected, or {raise}"
         )
     } else {
-        format!("{raise}, delete entries, or allow eviction")
+        format!("{raise}, delete entries or give them an expiry, or run `meshwork namespace set NAME --eviction on`")
     };
     Some(Finding::warning(what, fix))
 }

@@ -12,7 +12,7 @@ use meshwork_admin::manage::{
     namespaces::{self, APPLY_TIMEOUT, Emptied, Emptying, object},
     regions, relink,
 };
-use meshwork_core::namespace::{Ack, MergeMode, Mode, Namespace, Reads, SendMode};
+use meshwork_core::namespace::{Ack, EVICTION_NAMES, MergeMode, Mode, Namespace, Reads, SendMode};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -83,11 +83,10 @@ pub(crate) struct CreateArgs {
     /// Hit ratio for which the metric meshwork_nodes_wanted asks for more nodes, such as 95
     #[arg(long, value_parser = percent, value_name = "PERCENT")]
     hit_target: Option<f64>,
-    /// When memory is full: evict the least-used entries, only those with an expiry (volatile), or nothing (none). With
-    /// --merge sessions the default is none
-    #[arg(long, value_parser = ["on", "volatile", "none"], default_value = "on")]
-    #[arg(default_value_if("merge", "sessions", "none"))]
-    eviction: String,
+    /// When memory is full: evict the least-used entries, only those with an expiry (volatile), or nothing (none)
+    /// [default: as in the namespace `default`; none with --merge sessions; on with --send invalidations or deletes]
+    #[arg(long, value_parser = EVICTION_NAMES)]
+    eviction: Option<String>,
     /// Without eviction: streams drop the entries that all their groups have acknowledged when memory is nearly full
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = false)]
     trim_acked: bool,
@@ -146,7 +145,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_parser = percent_or_none, value_name = "PERCENT")]
     hit_target: Option<Target>,
     /// When memory is full: evict the least-used entries, only those with an expiry (volatile), or nothing (none)
-    #[arg(long, value_parser = ["on", "volatile", "none"])]
+    #[arg(long, value_parser = EVICTION_NAMES)]
     eviction: Option<String>,
     /// Without eviction: streams drop the entries that all their groups have acknowledged when memory is nearly full
     #[arg(long, value_name = "BOOL")]
@@ -315,8 +314,12 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
     let reads = Reads::ALL.into_iter().find(|reads| reads.name() == args.reads).unwrap_or_default();
     let namespace = Namespace::new(&args.name).with_hit_target(args.hit_target).with_trim_acked(args.trim_acked);
     let merge = MergeMode::ALL.into_iter().find(|mode| mode.name() == args.merge).unwrap_or_default();
-    let namespace = namespace.with_merge(merge).with_eviction_name(&args.eviction).map_err(Failure::usage)?;
-    let mut namespace = namespace.with_regions(region_names(&args.regions)).with_send(send).with_reads(reads);
+    let namespace = namespace.with_merge(merge).with_regions(region_names(&args.regions)).with_send(send);
+    let mut namespace = match &args.eviction {
+        Some(name) => namespace.with_eviction_name(name).map_err(Failure::usage)?,
+        None => namespace.with_usual_eviction([]),
+    }
+    .with_reads(reads);
     namespace.n = args.n.unwrap_or(namespace.n);
     namespace.r = args.r.unwrap_or(namespace.r.min(namespace.n));
     namespace.w = args.w.unwrap_or(namespace.w.min(namespace.n));
@@ -334,6 +337,9 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
     // This rejects settings that are invalid in any cluster. The node checks them against the cluster's own N.
     namespace.check(u8::MAX).map_err(Failure::usage)?;
     let mesh = connect::connect(&args.client).await?;
+    if args.eviction.is_none() {
+        namespace = namespace.with_usual_eviction(&namespaces::all(&mesh).await?);
+    }
     if args.value_max.is_none() {
         namespace.value_max = meshwork_admin::manage::mesh_settings::default_value_max(&mesh, &args.name).await?;
     } else if let Ok(known) = namespaces::one(&mesh, &args.name).await

@@ -27,7 +27,7 @@ pub struct KeyVersion {
     pub gone_at: Wall,
     /// Whether it is too young, or expires too soon, to be repaired now.
     pub passing: bool,
-    /// Whether its namespace may be evicted.
+    /// Whether it may be evicted without a trace.
     pub evictable: bool,
     /// The shard may have forgotten the namespace's versions up to here.
     pub watermark: Version,
@@ -49,7 +49,8 @@ pub(crate) fn holdings(replica: &Replica, (copies, partition): TreeName, mut vis
             deleted_since: lasts.then(|| item.since.unwrap_or(item.version.hlc.wall())),
             gone_at: item.gone_at,
             passing: delta::is_ending(item.gone_at, wall) || item.version.hlc.wall() + YOUNG > wall,
-            evictable: rules.is_some_and(|rules| rules.evictable),
+            evictable: rules
+                .is_some_and(|rules| rules.evictable || rules.evicts_volatile && item.gone_at < Wall(u64::MAX)),
             watermark: evicted.max(tombstone),
         });
     });

@@ -96,7 +96,7 @@ impl Context {
         {
             return Replicated::Superseded { version, hold_until: None };
         }
-        let reserve = if source == Source::Effect { Reserve::Use } else { Reserve::Keep };
+        let reserve = if source == Source::Effect { Reserve::Use } else { Reserve::Half };
         let Some(put) = self.merge_entry(slot, key, entry, reserve) else {
             // The held copy has a later mutation than this string or tombstone. With a new version it needs no join.
             let held = self.replica.held(slot, key).filter(|_| Kind::of_value(entry.value()).is_none());

@@ -6,6 +6,7 @@ use crate::features::Feature;
 use crate::id::{ActorId, NodeId};
 use crate::limits::REPAIR_END_MARGIN;
 use crate::storage::{Lookup, NamespaceSlot};
+use crate::time::Wall;
 use crate::value::join::{covers, wins};
 use crate::value::{Body, Entry, Hlc, Kind, Version};
 use crate::wire::peer::{KeyRef, Refusal, Replicated};
@@ -50,6 +51,13 @@ impl Context {
             && ghost.is_none_or(|ghost| wins(entry.version, ghost))
             && form != ImportForm::Invalidation
             && entry.is_live(self.wall());
+        let rules = self.replica.rules(key.namespace).copied();
+        // Under volatile eviction, a ghost can replace only an entry that ends by itself.
+        let needs_lasting_ghost = rules.is_some_and(|rules| rules.evicts_volatile)
+            && self.replica.record(slot, key).or(cold).is_some_and(|held| held.is_lasting());
+        // The other region has not seen this typed value without an expiry, so a merge might have kept it.
+        let is_kept = may_merge && held.is_some_and(|held| rules.is_some_and(|rules| !rules.may_evict(&held)));
+        let may_evict = rules.is_some_and(|rules| rules.may_evict(entry)) && !is_kept;
         match form {
             _ if is_below_watermark && knows_causes => Replicated::Refused(Refusal::BelowWatermark),
             // This copy would drop the entry before the other region confirms its echo, and that region would do the
@@ -63,12 +71,16 @@ impl Context {
                 _ => Replicated::Refused(Refusal::NoBase),
             },
             ImportForm::Invalidation if is_covered || is_forgotten || ghost == Some(entry.version) => unchanged,
-            ImportForm::Invalidation if self.replica.rules(key.namespace).is_some_and(|rules| rules.evictable) => {
+            ImportForm::Invalidation if may_evict && needs_lasting_ghost => {
+                let ghost = Entry { hold_until: Some(Wall(u64::MAX)), body: Body::Tombstone, ..*entry };
+                self.accept(slot, key, &ghost, Source::Delayed)
+            }
+            ImportForm::Invalidation if may_evict => {
                 let is_evicted = self.replica.invalidate(slot, key, entry);
                 if is_evicted { Replicated::Applied } else { Replicated::Refused(Refusal::Overloaded) }
             }
-            // The other region evicts, and this one does not. A tombstone would clear the elements of a typed value
-            // everywhere, so only a string is deleted.
+            // The other region evicts the entry, and this one may not. A tombstone would clear the elements of a typed
+            // value everywhere, so only a string is deleted.
             ImportForm::Invalidation if may_merge && knows_causes => Replicated::Refused(Refusal::NotEvictable),
             ImportForm::Invalidation if known.is_none() || may_merge => unchanged,
             ImportForm::Invalidation => {

@@ -33,7 +33,7 @@ use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::{Refusal, ReplicaState, Replicated};
 
 /// The error for a write that too few owners have memory for.
-const OWNERS_FULL: &str = "too few owners of the key have room, and the namespace evicts nothing: raise memory.limit, or its memory_max if it has one, delete, or allow eviction";
+const OWNERS_FULL: &str = "too few owners of the key have room, and nothing may be evicted";
 /// The error for a write that this node's disk cannot take.
 const ALONE_SINCE_START: &str = "this node has reached no other member since its start: ask another node";
 const DISK_BEHIND: &str = "this node's disk is full, failing or far behind (its `meshwork status` says which), and the namespace asks for its log";

@@ -254,6 +254,11 @@ impl Namespace {
         self.eviction == Eviction::None && self.later.get(EVICTS_VOLATILE) == Some(&Setting::Flag(true))
     }
 
+    /// Whether any entry may be evicted: under `on` or `volatile`.
+    pub fn evicts(&self) -> bool {
+        self.eviction == Eviction::On || self.evicts_volatile()
+    }
+
     /// The eviction policy as the command line and the configuration write it: `on`, `volatile` or `none`.
     pub fn eviction_name(&self) -> &'static str {
         match self.eviction {
@@ -278,11 +283,22 @@ impl Namespace {
         Ok(self)
     }
 
+    /// The same settings with the policy for a creator who has named none. `all` has the mesh's namespaces.
+    ///
+    /// An existing namespace keeps its policy, so that a creation can be repeated. A new one follows `default`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_usual_eviction<'a>(self, all: impl IntoIterator<Item = &'a Self>) -> Self {
+        let models = all.into_iter().filter(|it| it.name == self.name || it.name == "default");
+        let name = match models.max_by_key(|it| it.name == self.name) {
+            _ if self.merge() == MergeMode::Sessions => "none",
+            _ if self.send() != SendMode::Values => "on",
+            model => model.map_or(self.eviction_name(), Self::eviction_name),
+        };
+        self.with_eviction_name(name).expect("it is the name of a policy")
+    }
+
     pub(super) fn check_eviction(&self) -> Result<(), NamespaceError> {
-        // Another region may hold an evicted key without its expiry, and could then never drop it.
-        if self.evicts_volatile() && !self.regions().is_empty() {
-            return Err(NamespaceError::VolatileLink);
-        }
         let fits = !self.later.contains_key(EVICTS_VOLATILE) || self.evicts_volatile();
         if fits { Ok(()) } else { Err(NamespaceError::EvictsVolatile) }
     }

@@ -51,6 +51,9 @@ pub enum Eviction {
     None,
 }
 
+/// The names of the eviction policies, as the command line and the configuration write them.
+pub const EVICTION_NAMES: [&str; 3] = ["on", "volatile", "none"];
+
 /// The durability of an acknowledged write: where a replica holds the write when it votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -215,7 +218,7 @@ pub enum NamespaceError {
     #[error("regions must be a list of at most 7 names of regions: see `meshwork region status`")]
     Regions,
     /// `send` is unknown, or does not fit the eviction.
-    #[error("send must be values, invalidations or deletes, and the last two need eviction: choose one that fits")]
+    #[error("send must be values, invalidations or deletes, and the last two need eviction on: set both")]
     Send,
     /// `reads` is unknown.
     #[error("reads must be leased or quorum: choose one, or leave it out")]
@@ -226,9 +229,6 @@ pub enum NamespaceError {
     /// `evicts_volatile` is set beside another policy.
     #[error("evicts_volatile must be true and needs eviction none: run `meshwork namespace set` with --eviction")]
     EvictsVolatile,
-    /// A linked namespace has `eviction = volatile`.
-    #[error("a namespace with eviction volatile cannot be linked to regions: take eviction on or none")]
-    VolatileLink,
     /// `merge = sessions` is set beside eviction.
     #[error("merge sessions needs eviction none, because saves of an evicted session would not cross: set both")]
     EvictedSessions,

@@ -24,6 +24,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 /// Marks the version of a creation at first use. The older creation wins, so any creation by an operator beats it.
 /// The upper half of that version's actor is the id of the model: the namespace of database 0.
 const FIRST_USE: u64 = 1 << 63;
+/// The life in which `default` has the settings of its founder.
+const FOUNDED: Hlc = Hlc(1);
+/// Marks the version of a founding. A mesh of 0.1.4 has a lower one, so it keeps its policy if a founder has missed it.
+const ABOVE_OLDER_FOUNDERS: u64 = 1 << 32;
 
 /// The history of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -122,18 +126,25 @@ impl NamespaceTable {
         table
     }
 
-    /// Gives `default` the `value_max` of a new mesh, and creates `namespace`.
-    pub(crate) fn found(&mut self, value_max: u32, namespace: Option<Namespace>, version: Version) {
+    /// Gives `default` the `value_max` and the eviction policy of a new mesh, and creates `namespace`.
+    pub(crate) fn found(&mut self, value_max: u32, eviction: &str, namespace: Option<Namespace>, version: Version) {
         let built_in = self.by_id.get_mut(&NamespaceId::of("default")).filter(|it| it.past.life == Hlc::default());
         if let Some(record) = built_in {
             // This life beats only the built-in settings. Among founders the lowest limit wins, as in `MeshDefaults`.
-            let created = Version { hlc: Hlc(value_max.into()), ..version };
-            (record.past.life, record.created, record.namespace.value_max) = (Hlc(1), created, value_max);
+            let created = Version { hlc: Hlc(ABOVE_OLDER_FOUNDERS | u64::from(value_max)), ..version };
+            (record.past.life, record.created) = (FOUNDED, created);
+            let founded = Namespace { value_max, ..record.namespace.clone() }.with_eviction_name(eviction);
+            record.namespace = founded.expect("the configuration has a valid policy");
         }
         if let Some(namespace) = namespace {
             let id = namespace.id();
             self.by_id.entry(id).or_insert_with(|| NamespaceRecord::new(version, namespace, Lifecycle::default()));
         }
+    }
+
+    /// Whether a namespace still has the settings that the mesh was founded with.
+    pub fn is_as_founded(&self, id: NamespaceId) -> bool {
+        self.by_id.get(&id).is_some_and(|record| record.past.life == FOUNDED)
     }
 
     /// When the first use of a database created this namespace; `None` if an operator has created or changed it.

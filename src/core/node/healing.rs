@@ -74,7 +74,18 @@ impl Node {
             is_manual,
             keeps_spares: self.config.healing.replace_after.is_some() && !is_manual,
             is_batched: self.is_batched(now),
+            is_filling_with_garbage: self.is_filling_with_garbage(),
         })
+    }
+
+    /// Whether garbage has taken a third of the memory that the other unevictable entries leave. The rest is for the
+    /// time of a layout change. Only a volatile namespace is a cache that keeps all its garbage.
+    fn is_filling_with_garbage(&self) -> bool {
+        let stats = &self.stats;
+        stats.shards_with_garbage > 0
+            && 2 * stats.garbage_bytes >= stats.unevictable_limit_bytes.saturating_sub(stats.unevictable_bytes)
+            && !self.config.cluster.manual_layout
+            && self.replicated.namespaces().iter().any(|(_, namespace)| namespace.evicts_volatile())
     }
 
     /// Notes that a member has gone down.
@@ -148,7 +159,8 @@ impl Node {
         let (me, layouts, stats) = (self.config.node, self.replicated.layouts(), &self.stats);
         let overdue = |node: NodeId| {
             let time = self.absences.down_for(node, now).unwrap_or_default();
-            (node, healing::overdue(&self.config.healing, self.config.cluster.manual_layout, time))
+            let (config, is_filling) = (&self.config, self.is_filling_with_garbage());
+            (node, healing::overdue(&config.healing, config.cluster.manual_layout, is_filling, time))
         };
         let down: BTreeMap<_, _> = self.with_situation(now, |it| it.down()).into_iter().map(overdue).collect();
         let changes = layouts.in_transition() || self.differs_since.is_some();

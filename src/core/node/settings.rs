@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::{
-    features::Feature,
+    features::{Feature, FeatureNames},
     id::{NamespaceId, NodeId},
     mesh_settings::{MeshSettings, SettingsChange},
     outbox::NodeOutbox,
@@ -65,16 +65,17 @@ impl Node {
         Ok(())
     }
 
-    /// Adds the settings of a new mesh to the state that gets its first layout.
+    /// Adds the features and settings of a new mesh to the state that gets its first layout.
     ///
     /// The node may yet meet an older mesh that it has missed. So every setting of an operator beats these.
     pub(super) fn found_settings(&mut self) {
         let Some(founding) = self.config.founding.clone() else { return };
+        self.unsent |= self.replicated.turn_on(&FeatureNames::of_founding());
         let founded = MeshSettings::founded(founding.defaults, founding.guards_tokens, founding.first_database);
         self.edit_settings(|settings| settings.join(&founded));
         let version = Version { hlc: self.incarnation, actor: self.config.actor };
         let Ok(_) = self.replicated.update_namespaces(|table| {
-            table.found(founding.defaults.value_max, founding.namespace, version);
+            table.found(founding.defaults.value_max, founding.eviction, founding.namespace, version);
             Ok::<_, Infallible>(true)
         });
     }

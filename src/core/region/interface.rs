@@ -138,8 +138,10 @@ pub enum LinkState {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkedSettings {
-    /// Whether entries are evicted when memory is full.
+    /// Whether any entry may be evicted when memory is full.
     pub evicts: bool,
+    /// Whether only the entries with an expiry may be.
+    pub evicts_volatile: bool,
     /// The longest expiry in milliseconds.
     pub ttl_max: Option<u64>,
     /// The longest value in bytes.
@@ -153,6 +155,7 @@ impl LinkedSettings {
     pub fn of(namespace: &Namespace) -> Self {
         Self {
             evicts: namespace.eviction == Eviction::On,
+            evicts_volatile: namespace.evicts_volatile(),
             ttl_max: namespace.ttl_max,
             value_max: namespace.value_max.into(),
             merge: namespace.merge(),

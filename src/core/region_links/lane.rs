@@ -268,7 +268,7 @@ impl Lane {
 
     /// Adds the next part of a scan, of about `room` bytes.
     pub(super) fn scan_part(&mut self, host: &mut dyn Host, room: u64) {
-        let (now, is_evictable) = (host.now(), host.rules(self.namespace).is_some_and(|rules| rules.evictable));
+        let (now, is_evictable) = (host.now(), host.rules(self.namespace).is_some_and(|rules| rules.evicts()));
         if self.scan.is_none() && std::mem::take(&mut self.owes_purge) && is_evictable {
             self.scan = Some(Scan::new(Step::Probe, host.wall()));
         }

@@ -516,7 +516,7 @@ fn add_item(host: &mut dyn Host, lane: &mut Lane, hash: KeyHash, draft: &mut Dra
         let entry = Entry { expires_at: None, ..gone };
         return draft.push(hash, &listed(ImportForm::Invalidation, entry), false);
     }
-    let is_evictable = host.rules(namespace).is_some_and(|rules| rules.evictable);
+    let is_evictable = host.rules(namespace).is_some_and(|rules| rules.may_evict(&gone));
     let is_lone = item.is_lone || host.has_lone_write(hash);
     if item.step == Step::Send && !lane.knows_merge_rules() && host.needs_merge_rules(&KeyRef { namespace, hash, key })
     {

@@ -107,7 +107,7 @@ impl Replica {
 
     /// Whether a read may answer with a miss if its value is not loaded in time. No other code may decide that.
     pub(crate) fn may_miss_cold(&self, namespace: NamespaceId, purpose: ReadPurpose) -> bool {
-        purpose == ReadPurpose::Cache && self.live_rules(namespace).is_some_and(|rules| rules.evictable)
+        purpose == ReadPurpose::Cache && self.live_rules(namespace).is_some_and(|rules| rules.may_lose_cold())
     }
 
     /// Whether a join with `entry` needs the cold value of its key.
@@ -147,7 +147,7 @@ impl Replica {
 
     /// Loads a value for repair or range transfer, without promoting it. May evict entries, and demote others.
     pub(crate) fn stage(&mut self, now: Mono, slot: NamespaceSlot, key: &KeyRef<'_>, stub: &Stub) -> Staged {
-        if self.is_overwritten(stub) && self.live_rules(key.namespace).is_none_or(|rules| rules.evictable) {
+        if self.is_overwritten(stub) && self.live_rules(key.namespace).is_none_or(|rules| rules.may_lose_cold()) {
             self.lose_stub(slot, key, stub);
             return Staged::Lost;
         }
@@ -181,7 +181,7 @@ impl Replica {
     pub(crate) fn end_load(&mut self, now: Mono, load: &Load, record: Result<&[u8], bool>) -> LoadResult {
         let Load { namespace, hash, ref key, ref stub, .. } = *load;
         let value = record.and_then(|record| value_of(load, record).ok_or(true));
-        let is_evictable = self.rules(namespace).is_none_or(|rules| rules.evictable);
+        let is_evictable = self.rules(namespace).is_none_or(|rules| rules.may_lose_cold());
         let Some((slot, loads)) = self.slot(namespace).zip(self.loads.as_mut()) else { return LoadResult::Failed };
         let unmarked = value.ok().and_then(|value| self.table.without_retired_marks(slot, value));
         let value = unmarked.as_deref().map_or(value, Ok);

@@ -117,6 +117,11 @@ impl Replica {
         if let Lookup::Found(entry) = self.table.peek(slot, key.hash, key.key) { Some(entry) } else { None }
     }
 
+    /// As `held`, but a lasting ghost is found as its tombstone.
+    pub(crate) fn record(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> Option<Entry<'_>> {
+        if let Lookup::Found(entry) = self.table.peek_record(slot, key.hash, key.key) { Some(entry) } else { None }
+    }
+
     /// The version of a key's entry or ghost.
     pub(crate) fn version_of(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> Option<Version> {
         match self.table.peek(slot, key.hash, key.key) {

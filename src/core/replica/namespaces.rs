@@ -9,7 +9,7 @@ use crate::{
     namespace::{Ack, Eviction, Known, MergeMode, Mode},
     storage::NamespaceSlot,
     time::{Now, Wall},
-    value::{Hlc, Version, merge_rules::MergeTime},
+    value::{Entry, Hlc, Version, merge_rules::MergeTime},
 };
 use std::sync::{Arc, atomic::AtomicU32};
 
@@ -49,6 +49,12 @@ impl NamespaceRules {
         self.evictable || self.evicts_volatile
     }
 
+    /// Whether the policy lets eviction take this entry.
+    #[inline]
+    pub(crate) fn may_evict(&self, entry: &Entry<'_>) -> bool {
+        self.evictable || self.evicts_volatile && entry.expires_at.is_some()
+    }
+
     /// Whether each write of a live value derives from that value (value/merge_rules/README.md, "Sessions").
     #[inline]
     pub(crate) fn has_sessions(&self) -> bool {
@@ -63,7 +69,12 @@ impl NamespaceRules {
 
     /// Whether the cold values of the namespace are in the ring file of the SSD tier.
     pub(crate) fn uses_ring(&self) -> bool {
-        self.evictable && !self.ack.is_durable()
+        self.evicts() && !self.ack.is_durable()
+    }
+
+    /// Whether each cold value may be evicted. The store of a volatile namespace also has values without an expiry.
+    pub(crate) fn may_lose_cold(&self) -> bool {
+        self.evictable || self.uses_ring()
     }
 }
 
@@ -219,6 +230,11 @@ impl Replica {
     /// Bytes that the entries of a namespace take.
     pub(crate) fn bytes_of(&self, namespace: NamespaceId) -> u64 {
         self.slot(namespace).map_or(0, |slot| self.table.bytes_of(slot))
+    }
+
+    /// See `Memtable::has_evicted_since_flush`.
+    pub(crate) fn has_evicted_since_flush(&self, namespace: NamespaceId) -> bool {
+        self.slot(namespace).is_some_and(|slot| self.table.has_evicted_since_flush(slot))
     }
 
     /// Entries of a namespace that were evicted here.

@@ -313,6 +313,11 @@ impl Shard {
         self.cx.replica.evictions_of(namespace)
     }
 
+    /// Whether a namespace may have lost an entry or a tombstone for lack of memory, since its last flush.
+    pub fn has_evicted_since_flush(&self, namespace: NamespaceId) -> bool {
+        self.cx.replica.has_evicted_since_flush(namespace)
+    }
+
     /// The counters and gauges of the tier; `None` without one.
     pub fn tier_stats(&self) -> Option<TierStats> {
         self.cx.replica.tier_stats()

@@ -207,7 +207,7 @@ impl Host for ShardHost<'_> {
     }
 
     fn has_forgotten(&self, namespace: NamespaceId) -> bool {
-        let Some(rules) = self.rules(namespace).filter(|rules| rules.evictable) else { return false };
+        let Some(rules) = self.rules(namespace).filter(|rules| rules.evicts()) else { return false };
         let (replica, config) = (&self.cx.replica, &self.cx.config);
         let mut partitions = (config.shard.0..config.partitions).step_by(usize::from(config.shards.max(1)));
         replica.evictions_of(namespace) > 0
@@ -242,7 +242,8 @@ impl Host for ShardHost<'_> {
                 .staged(&stub)
                 .map_or(Held::Loading, |value| Held::Entry(Entry { body: Body::Value(value), ..entry })),
             Some((entry, _)) => Held::Entry(entry),
-            None => replica.held(slot, key).map_or(Held::Nothing, Held::Entry),
+            // A lasting ghost crosses as its tombstone, because the other region may hold the value that it replaced.
+            None => replica.record(slot, key).map_or(Held::Nothing, Held::Entry),
         }
     }
 
@@ -273,7 +274,11 @@ impl Host for ShardHost<'_> {
         let Some(slot) = self.owned_slot(namespace, hash) else { return };
         // A ghost of the same version would let another owner repair the entry.
         let version = Version { actor: ActorId(version.actor.0.saturating_add(1)), ..version };
-        let above = Entry { version, expires_at: None, hold_until: None, body: Body::Value(&[]) };
+        // Under volatile eviction a ghost must end. An entry without an expiry stays, as its delete would have.
+        let is_volatile = self.rules(namespace).is_some_and(|rules| rules.evicts_volatile);
+        let held = self.cx.replica.scan_hash(hash).find(|held| is_volatile && held.slot == slot);
+        let expires_at = held.and_then(|held| held.entry.expires_at);
+        let above = Entry { version, expires_at, hold_until: None, body: Body::Value(&[]) };
         self.cx.replica.evict_on_arrival(slot, hash, &above);
     }
 

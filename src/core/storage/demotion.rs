@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A value of a durable namespace is demoted only after the store has confirmed it. Its stub points to the store.
-//! - A value of a namespace without eviction never goes to the ring file, which may lose it.
+//! - A value that may not be evicted never goes to the ring file, which may lose it.
 
 use super::{
     NamespaceSlot,
@@ -238,7 +238,7 @@ impl Memtable {
                 (true, false) => Demotable::Now(Target::Store),
             };
         }
-        if !self.entries.is_evictable(header.namespace()) {
+        if !self.may_evict(header) {
             return Demotable::Never;
         }
         let position = header.position(record).filter(|position| cold.ring.is_readable(*position));
@@ -294,6 +294,7 @@ impl Memtable {
                 let (slot, hash) = (NamespaceSlot(header.namespace()), KeyHash(header.hash));
                 let place = cold.ring.append_value(hash, entry.version, entry.value());
                 cold.ring.on_demoted(&Demoted { slot, key: header.key(record), entry, place });
+                self.entries.watermarks.note_forgotten(slot.0, entry.version.hlc);
                 Some(place.position)
             }
             Target::Position(position) => Some(position),
@@ -346,8 +347,7 @@ impl Memtable {
                 || self.visit_segment(slot, budget, |table, handle| {
                     let record = table.entries.log.record(handle);
                     let header = Header::read(record);
-                    let is_lost =
-                        table.is_overwritten(&header, record) && table.entries.is_evictable(header.namespace());
+                    let is_lost = table.is_overwritten(&header, record) && table.may_evict(&header);
                     if is_lost {
                         table.evict_stub(handle);
                     }
@@ -457,7 +457,7 @@ impl Memtable {
     fn demote_in_place(&mut self, handle: Handle, is_forced: bool) -> bool {
         let mut header = Header::read(self.entries.log.record(handle));
         let demotable = self.demotable(&header, self.entries.log.record(handle), true);
-        if demotable == Demotable::Never || self.entries.is_evictable(header.namespace()) {
+        if demotable == Demotable::Never || self.may_evict(&header) {
             return false;
         }
         let is_used = header.frequency() > 0 && !is_forced;

@@ -608,6 +608,7 @@ impl Memtable {
 
     /// Stores a ghost that its tree and actor already count. If it does not fit, the watermark rises instead.
     fn remember(&mut self, ghost: Ghost) {
+        self.entries.watermarks.note_forgotten(ghost.namespace, self.entries.ghost_version(&ghost).hlc);
         let growth = self.entries.ghosts.growth(ghost.hash);
         if self.trim_ghosts(growth) {
             if self.entries.is_stored(ghost.namespace) {

@@ -21,6 +21,11 @@ use std::ops::Bound;
 
 /// One collection may take this percentage of the shard's limit.
 const SHARE_PERCENT: u64 = 75;
+/// A collection counts as being written for so many milliseconds after a write. Eviction takes it last.
+const WRITTEN_MS: u64 = 5_000;
+/// Eviction never takes a collection that is being written and has over 1/`WRITTEN_SHARE` of the limit. Its writer
+/// gets `OutOfMemory` instead. Smaller ones must stay evictable, or many busy ones would stop a cache.
+const WRITTEN_SHARE: u64 = 8;
 /// A join ends in one step only if deltas have changed at most this many bytes of names since it began.
 const TRACKED_BYTES_MAX: usize = 1 << 20;
 /// An estimate of the memory of an item in a map or set, beside its bytes.
@@ -60,6 +65,8 @@ struct Held {
     key: Box<[u8]>,
     large: Large,
     weight: u64,
+    /// When a mutation last changed it.
+    written_at: Wall,
     unstored: Unstored,
     tracked: Option<Tracked>,
     charge: Charge,
@@ -299,11 +306,16 @@ impl Memtable {
             (self.entries.is_stored(place.1), self.large_weight(NamespaceSlot(place.1), KeyHash(place.0)));
         match change {
             LargeChange::Update { update, is_delta } => {
-                self.large.held.entry(place).and_modify(|held| held.update(&update, is_delta, is_stored));
+                self.large.held.entry(place).and_modify(|held| {
+                    held.update(&update, is_delta, is_stored);
+                    held.written_at = self.entries.wall;
+                });
             }
             LargeChange::Replace { large, is_awaited } => {
                 let (unstored, charge) = (Unstored::Whole { is_awaited }, self.large.heap.charge());
-                self.large.held.insert(place, Held { key: key.into(), large, weight, unstored, tracked: None, charge });
+                let written_at = self.large.held.get(&place).map_or_default(|held| held.written_at);
+                let held = Held { key: key.into(), large, weight, written_at, unstored, tracked: None, charge };
+                self.large.held.insert(place, held);
                 // It has cost much to build, so it survives the hand's next visits.
                 self.credit(NamespaceSlot(place.1), KeyHash(place.0), key);
             }
@@ -372,12 +384,12 @@ impl Memtable {
         false
     }
 
-    /// Evicts the next collection, however much it is used. Returns `false` if none can be evicted. A stream that is
-    /// about to be trimmed goes last, and only if the caller cannot wait.
+    /// Evicts the next collection, however much it is used. Returns `false` if none can be evicted. A collection that
+    /// is being written and a stream that is about to be trimmed go last, and only if the caller cannot wait.
     pub(super) fn evict_large(&mut self, can_wait: bool) -> bool {
         let visits = if self.large_bytes(true) > 0 { 4 * self.large.held.len() } else { 0 };
-        let mut evict = |spares_streams| {
-            (0..visits).any(|_| self.large.next().is_some_and(|(place, _)| self.visit_large(place, spares_streams)))
+        let mut evict = |spares_busy| {
+            (0..visits).any(|_| self.large.next().is_some_and(|(place, _)| self.visit_large(place, spares_busy)))
         };
         evict(true) || !can_wait && evict(false)
     }
@@ -387,7 +399,7 @@ impl Memtable {
     }
 
     /// Moves the hand to a collection. Returns whether it was evicted.
-    fn visit_large(&mut self, place: Place, spares_streams: bool) -> bool {
+    fn visit_large(&mut self, place: Place, spares_busy: bool) -> bool {
         self.large.hand = place;
         if !self.may_evict_large(place) {
             return false;
@@ -406,7 +418,14 @@ impl Memtable {
             return false;
         }
         let record = record[..header.needed() as usize].to_vec();
-        if spares_streams && self.trim_stream(NamespaceSlot(place.1), KeyHash(place.0)) {
+        if spares_busy && self.trim_stream(NamespaceSlot(place.1), KeyHash(place.0)) {
+            return false;
+        }
+        let is_written = |held: &Held| {
+            self.entries.wall.0 < held.written_at.0 + WRITTEN_MS
+                && (spares_busy || held.weight > self.limit() / WRITTEN_SHARE)
+        };
+        if self.large.held.get(&place).is_some_and(is_written) {
             return false;
         }
         if !self.evict_if_lasting(handle) {

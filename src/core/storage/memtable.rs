@@ -39,6 +39,7 @@ use ceiling::Ceiling;
 use dead_bytes::DeadBytes;
 use std::cmp::Ordering;
 use volatile::Volatile;
+pub(super) use volatile::VolatileShare;
 
 /// The entries of one shard. Single-threaded and deterministic: each result depends only on the earlier calls.
 ///

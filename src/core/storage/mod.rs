@@ -133,6 +133,9 @@ pub enum Reserve {
     /// It must leave the reserve free.
     #[default]
     Keep,
+    /// It may use half of the reserve, because another owner has stored it already. So the owner that decides a write
+    /// is the first to refuse it, and the client learns that nothing was written.
+    Half,
     /// It may use the reserve, because a refusal would lose data that the mesh has accepted.
     Use,
 }
@@ -204,10 +207,8 @@ impl Full {
     /// The error message: which limit was reached, and what to do.
     pub(crate) fn message(self) -> &'static str {
         match self {
-            Self::Memory => "memory is full and nothing may be evicted: raise memory.limit, delete, or allow eviction",
-            Self::Namespace => {
-                "the namespace has reached its memory_max and evicts nothing: raise memory_max, delete, or allow eviction"
-            }
+            Self::Memory => "memory is full and nothing may be evicted",
+            Self::Namespace => "the namespace has reached its memory_max, and nothing may be evicted",
             Self::Collection => {
                 "the collection has reached three quarters of the memory of its shard, or its namespace's memory_max: \
                  remove elements, spread them over several keys, or raise the limit"

@@ -22,6 +22,7 @@ use crate::{id::KeyHash, time::Wall, value::Hlc};
 #[derive(Clone, Copy)]
 pub(super) struct Namespace {
     pub(super) evictable: bool,
+    pub(super) volatile: super::memtable::VolatileShare,
     pub(super) copies: u8,
     /// Whether its changes are tracked for the disk.
     pub(super) stored: bool,
@@ -59,6 +60,7 @@ impl Namespace {
     pub(super) fn new(evictable: bool, copies: u8) -> Self {
         Self {
             evictable,
+            volatile: Default::default(),
             copies,
             stored: false,
             trims_streams: false,

@@ -1,7 +1,7 @@
 //! Feeds the memtable's sampled keys to the models of `prediction`, and computes the capacity of each model.
 //!
-//! The models cover the entries whose number depends on the shard's limit. All other memory counts as fixed: namespaces
-//! without eviction, namespaces at their `memory_max`, large collections, and the stubs of an SSD tier.
+//! The models cover the entries whose number depends on the shard's limit. All other memory counts as fixed: entries
+//! that are never evicted, namespaces at their `memory_max`, large collections, and the stubs of an SSD tier.
 //!
 //! Invariants:
 //! - A request for a key outside the sample costs one comparison.
@@ -57,7 +57,7 @@ pub(super) struct Sampling {
 
 /// Whether more memory would let the namespace hold more entries.
 fn is_modelled(namespace: &Namespace) -> bool {
-    namespace.evictable && namespace.bytes < namespace.quota - namespace.quota / 10
+    namespace.evicts() && namespace.bytes < namespace.quota - namespace.quota / 10
 }
 
 /// Whether the models cover the namespace in this slot.
@@ -70,7 +70,9 @@ fn observe(entries: &Entries, cold: Option<&Cold>, hash: u64) -> Option<Observed
     let is_match = |handle| Header::read(entries.log.record(handle)).hash == hash;
     let record = entries.log.record(entries.index.find(entries.placement.local(hash), hash, is_match)?);
     let header = Header::read(record);
-    let is_covered = !header.is_tombstone() && !header.is_large() && covers(entries, NamespaceSlot(header.namespace()));
+    let namespace = entries.namespaces[usize::from(header.namespace())].as_ref()?;
+    let is_covered =
+        !header.is_tombstone() && !header.is_large() && is_modelled(namespace) && namespace.may_evict(&header);
     is_covered.then(|| Observed {
         slot: NamespaceSlot(header.namespace()),
         bytes: if header.is_stub() { header.needed_with_value() } else { header.needed() },
@@ -205,7 +207,7 @@ impl Sampling {
         let float = |bytes: u64| bytes as f64;
         let records = |which: fn(&Namespace) -> bool| {
             let selected = entries.namespaces.iter().flatten().filter(|namespace| which(namespace));
-            float(selected.map(|namespace| namespace.bytes.saturating_sub(namespace.large)).sum())
+            float(selected.map(Namespace::evictable_record_bytes).sum())
         };
         let idle = |limit: u64| IDLE_SEGMENTS * f64::from(Log::segment_bytes_for(limit));
         let (limit, segments) = (float(usage.limit), float(entries.log.segments_bytes()));
@@ -218,10 +220,10 @@ impl Sampling {
         let index = float(entries.index.bytes()) * (1.0 - float(entries.stats.stubs) / count.max(1.0));
         let cache = evictable * (1.0 + index / (segments - float(entries.log.class_bytes(Class::Stubs))).max(1.0));
         let density = match cache > limit / 8.0 {
-            true => ((records(|namespace| namespace.evictable) - stubs) / (cache - idle(usage.limit))).clamp(0.5, 1.0),
+            true => ((records(|_| true) - stubs) / (cache - idle(usage.limit))).clamp(0.5, 1.0),
             false => DENSITY_DEFAULT,
         };
-        let at_quota = records(|namespace| namespace.evictable && !is_modelled(namespace));
+        let at_quota = records(|namespace| !is_modelled(namespace));
         let proportional = float(usage.reserved);
         let leaves = |limit: u64| float(Trees::new(limit, 1, entries.placement.count()).leaves_bytes());
         let fixed = float(usage.accounted - entries.ghosts.bytes() - self.bytes) - proportional - cache;

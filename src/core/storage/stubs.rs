@@ -118,7 +118,7 @@ impl Memtable {
     /// Drops a stub whose value is lost. With eviction it becomes a ghost. Returns `false` if the stub is gone.
     pub(crate) fn lose_stub(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], stub: &Stub) -> bool {
         let Some(handle) = self.find_stub(slot, hash, key, stub) else { return false };
-        if self.entries.is_evictable(slot.0) {
+        if self.may_evict(&Header::read(self.entries.log.record(handle))) {
             self.evict_stub(handle);
             self.make_room(0);
         } else {
@@ -130,7 +130,9 @@ impl Memtable {
 
     /// Makes a ghost of a stub. The caller frees memory for it afterwards.
     pub(super) fn evict_stub(&mut self, handle: Handle) {
-        self.evict_record(handle);
+        if !self.evict_if_lasting(handle) {
+            self.evict_record(handle);
+        }
     }
 
     /// The queue for a stub.

@@ -2,6 +2,7 @@
 //!
 //! Their entries may not use the *cache reserve*, a tenth of the limit that is kept for namespaces that evict. Restored
 //! records and resync may use it, so that data which fitted before still fits. So may the effects of a transaction.
+//! The copies of a write may use half of it.
 //!
 //! When memory is tight, expired values are released before the sweep. An expired string becomes a tombstone with the
 //! same hash in the tree, so the replicas still agree. An expired typed value is only marked as garbage. Another owner
@@ -134,10 +135,11 @@ impl Memtable {
     /// The bytes that an entry must leave free.
     fn cache_reserve(&self, reserve: Reserve) -> u64 {
         let has_cache = (0..).zip(&self.entries.namespaces).any(|(slot, it)| it.is_some() && self.evicts(slot));
-        if has_cache && self.has_cache_reserve() && reserve == Reserve::Keep {
-            self.limit() / CACHE_RESERVE_SHARE
-        } else {
-            0
+        let whole = if has_cache && self.has_cache_reserve() { self.limit() / CACHE_RESERVE_SHARE } else { 0 };
+        match reserve {
+            Reserve::Keep => whole,
+            Reserve::Half => whole / 2,
+            Reserve::Use => 0,
         }
     }
 

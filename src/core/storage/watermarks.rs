@@ -33,6 +33,8 @@ pub(super) struct WatermarkTable {
     is_used: bool,
     /// The highest reading that an eviction or tombstone watermark was raised to.
     highest: Hlc,
+    /// For each slot with a row, the newest version that may be lost: below a watermark, a ghost, or in the ring file.
+    forgotten: Vec<Hlc>,
     /// Bytes of `rows`.
     bytes: u64,
     /// The collection watermark of each partition. Empty until a namespace without eviction exists.
@@ -60,6 +62,7 @@ impl WatermarkTable {
         if self.rows.len() <= at {
             self.rows.reserve_exact(at + 1 - self.rows.len());
             self.rows.resize_with(at + 1, Vec::new);
+            self.forgotten.resize(at + 1, Hlc::default());
         }
         if self.rows[at].is_empty() {
             self.rows[at] = vec![WatermarkCell::default(); partitions];
@@ -86,7 +89,15 @@ impl WatermarkTable {
     /// Returns the cell where the caller raises a watermark to `version`.
     fn raised(&mut self, slot: u16, local: usize, version: Version) -> &mut WatermarkCell {
         self.is_used |= version > Version::ZERO;
+        self.note_forgotten(slot, version.hlc);
         &mut self.rows[usize::from(slot)][local]
+    }
+
+    /// Records that the value of this version has left the memory, and may never return.
+    pub(super) fn note_forgotten(&mut self, slot: u16, version: Hlc) {
+        if let Some(newest) = self.forgotten.get_mut(usize::from(slot)) {
+            *newest = version.max(*newest);
+        }
     }
 
     /// Records that a version became a ghost. Returns whether the watermarks to store rose.
@@ -171,6 +182,13 @@ impl Memtable {
         // would merge with the elements of a deleted collection.
         let is_uncollected = |handle| Hlc(Header::read(self.entries.log.record(handle)).hlc) < watermark.below;
         watermark.covers(version, sent_at) && !self.entries.find_by_hash(slot, hash).is_some_and(is_uncollected)
+    }
+
+    /// Whether a namespace may have lost an entry or a tombstone for lack of memory, since its last flush.
+    pub(crate) fn has_evicted_since_flush(&self, slot: NamespaceSlot) -> bool {
+        let (at, entries) = (usize::from(slot.0), &self.entries);
+        let flushed = entries.namespaces[at].map_or_default(|it| it.flush_timestamp.max(it.retired));
+        entries.watermarks.forgotten.get(at).is_some_and(|newest| *newest > flushed)
     }
 
     /// Whether the tombstone watermark of a namespace is above zero in a partition.

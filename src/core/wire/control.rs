@@ -399,6 +399,8 @@ pub struct NamespaceFigures {
     pub memory_bytes: u64,
     /// Entries that the node evicted.
     pub evictions: u64,
+    /// The node may have lost an entry or a tombstone for lack of memory, since the last flush.
+    pub has_evicted: bool,
     /// Reads per bucket of [`Durations::bounds_us`].
     pub reads: Vec<u64>,
     /// Writes, deletes and expiry changes per bucket.

@@ -256,8 +256,9 @@ pub struct FlushState {
     pub is_pending: bool,
 }
 
-/// A bit of the field that says whether a beat has settings. Older regions only compare that field with zero.
+/// Bits of the field that says whether a beat has settings. Older regions ignore the bits that they do not know.
 const MERGES_SESSIONS: u64 = 2;
+const EVICTS_VOLATILE: u64 = 4;
 
 impl Listed<'_> for Beat {
     const FIELDS: u32 = 16;
@@ -268,8 +269,9 @@ impl Listed<'_> for Beat {
         let FlushState { mark, crossed, is_pending } = self.flushes.unwrap_or_default();
         encoder.uint(self.flushes.is_some().into()).uint(mark.0).uint(crossed.0).uint(is_pending.into());
         encoder.uint(self.has_merge_rules.into()).uint(self.is_filling.into());
-        let LinkedSettings { evicts, ttl_max, value_max, merge } = self.settings.unwrap_or_default();
-        let bits = u64::from(merge == MergeMode::Sessions) * MERGES_SESSIONS;
+        let LinkedSettings { evicts, evicts_volatile, ttl_max, value_max, merge } = self.settings.unwrap_or_default();
+        let bits = (u64::from(merge == MergeMode::Sessions) * MERGES_SESSIONS)
+            | (u64::from(evicts_volatile) * EVICTS_VOLATILE);
         encoder.uint(u64::from(self.settings.is_some()) | bits).uint(evicts.into());
         encoder.uint(ttl_max.is_some().into()).uint(ttl_max.unwrap_or(0)).uint(value_max);
     }
@@ -285,7 +287,8 @@ impl Listed<'_> for Beat {
         let (is_filling, bits, evicts) = (next()? != 0, next()?, next()? != 0);
         let (ttl_max, value_max) = ((next()? != 0).then_some(next()?), next()?);
         let merge = if bits & MERGES_SESSIONS == 0 { MergeMode::Standard } else { MergeMode::Sessions };
-        let settings = (bits != 0).then_some(LinkedSettings { evicts, ttl_max, value_max, merge });
+        let evicts_volatile = bits & EVICTS_VOLATILE != 0;
+        let settings = (bits != 0).then_some(LinkedSettings { evicts, evicts_volatile, ttl_max, value_max, merge });
         Ok(Self { namespace, flushed, flush_known, resync, purge, flushes, has_merge_rules, is_filling, settings })
     }
 }

@@ -3,7 +3,7 @@
 use super::Config;
 use meshwork_core::{
     limits::VALUE_BYTES_DEFAULT,
-    namespace::{Ack, Eviction, Namespace},
+    namespace::{Ack, Eviction, Namespace, NamespaceTable, SendMode},
 };
 
 /// The namespace of database 0 with `resp.durable`.
@@ -52,8 +52,25 @@ impl Config {
         })
     }
 
-    /// A configured namespace with the mesh's `value_max`, unless its table or a program has set one.
-    pub(crate) fn with_defaults(&self, namespace: Namespace, value_max: u32) -> Namespace {
+    /// The eviction policy that `default` gets if this node founds the mesh.
+    pub(crate) fn founding_eviction(&self) -> &'static str {
+        let table = self.namespaces.iter().find(|it| it.name == "default" && !self.takes_usual_eviction(it));
+        table.map_or(self.default_eviction, Namespace::eviction_name)
+    }
+
+    /// Whether neither the table of a namespace nor a program has chosen its policy.
+    fn takes_usual_eviction(&self, namespace: &Namespace) -> bool {
+        let is_plain = namespace.eviction == Eviction::On && namespace.send() == SendMode::Values;
+        is_plain && self.without_eviction.contains(&namespace.name)
+    }
+
+    /// A configured namespace with the mesh's `value_max` and eviction policy, unless its table or a program has set
+    /// them. `known` has the mesh's namespaces.
+    pub(crate) fn with_defaults(&self, namespace: Namespace, value_max: u32, known: &NamespaceTable) -> Namespace {
+        let namespace = match self.takes_usual_eviction(&namespace) {
+            true => namespace.with_usual_eviction(known.iter().map(|(_, it)| it)),
+            false => namespace,
+        };
         let is_unset = namespace.value_max == VALUE_BYTES_DEFAULT && self.without_value_max.contains(&namespace.name);
         if is_unset { Namespace { value_max, ..namespace } } else { namespace }
     }

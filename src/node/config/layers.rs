@@ -86,6 +86,8 @@ pub(crate) struct Layers {
     pub(crate) names_default_reads: bool,
     /// The names of the tables with the key `value_max`.
     pub(crate) with_value_max: Vec<String>,
+    /// The names of the tables without the key `eviction`.
+    pub(crate) without_eviction: Vec<String>,
     pub(crate) namespace_warnings: Vec<(Origin, String)>,
     pub(crate) regions: Vec<(Region, Origin)>,
 }
@@ -199,6 +201,12 @@ impl Layers {
             if table.keys().any(|key| key.get_ref() == "value_max") {
                 self.with_value_max.push(namespace.name.clone());
             }
+            let namespace = if table.keys().any(|key| key.get_ref() == "eviction") {
+                namespace
+            } else {
+                self.without_eviction.push(namespace.name.clone());
+                namespace.with_usual_eviction([])
+            };
             self.namespaces.push((namespace, at(entry.span().start)));
             self.namespace_warnings.extend(warnings);
         }

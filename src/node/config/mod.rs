@@ -173,6 +173,8 @@ pub struct Config {
     pub transfer_rate: u64,
     /// `cluster.placement = "slots"`: a key's Redis slot selects its partition.
     pub slot_placement: bool,
+    /// `cluster.default_eviction`: the eviction policy of the namespace `default` of a new mesh.
+    pub default_eviction: &'static str,
     /// `cluster.default_reads`: how the namespace `default` of a new mesh reads.
     pub default_reads: Reads,
     /// Sockets.
@@ -245,6 +247,8 @@ pub struct Config {
     sources: BTreeMap<&'static str, Source>,
     /// The namespaces that get the `value_max` of the mesh.
     without_value_max: Vec<String>,
+    /// The names of the tables without the key `eviction`.
+    without_eviction: Vec<String>,
     /// Sizes with an ambiguous unit.
     unit_warnings: Vec<ConfigProblem>,
     /// Certificates that were given in code.
@@ -320,6 +324,10 @@ impl Config {
                 },
             },
             slot_placement: placement::read(&read)?,
+            default_eviction: read.parsed("cluster.default_eviction", |text| {
+                let named = meshwork_core::namespace::EVICTION_NAMES.into_iter().find(|name| *name == text);
+                named.ok_or_else(|| "must be \"volatile\", \"on\" or \"none\": choose one, or leave it out".to_owned())
+            })?,
             default_reads: read.parsed("cluster.default_reads", |text| {
                 let named = Reads::ALL.into_iter().find(|reads| reads.name() == text);
                 named.ok_or_else(|| "must be \"quorum\" or \"leased\": choose one, or leave it out".to_owned())
@@ -448,6 +456,7 @@ impl Config {
             region_origins: layers.regions.iter().map(|(_, origin)| origin.clone()).collect(),
             sources: BTreeMap::new(),
             without_value_max: Vec::new(),
+            without_eviction: layers.without_eviction.clone(),
             unit_warnings: unit_warnings(layers),
             pem: None,
         };
@@ -551,7 +560,7 @@ impl Config {
              # name = \"users\"\n# n = 3\n# r = 2\n# w = 2\n# mode = \"sloppy\"       # strict\n\
              # reads = \"quorum\"      # leased: an owner with many reads answers them alone\n\
              # ttl_default = \"1h\"    # absent: never\n# value_max = \"1MiB\"\n\
-             # eviction = \"on\"       # volatile: only keys with an expiry; none: reject writes when memory is full\n\
+             # eviction = \"volatile\" # only keys with an expiry; on: any key; none: no key; absent: as in \"default\"\n\
              # memory_max = \"64MiB\"  # on each node; absent: memory.limit\n\
              # readers = [\"shop\"]    # names of certificates and tokens; absent: all clients\n# writers = [\"shop\"]\n\
              # ack = \"mem\"           # log: also in the logs of w nodes before it is acknowledged; fsync: also synced there\n\

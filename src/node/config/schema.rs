@@ -85,6 +85,15 @@ pub(crate) const SETTINGS: &[Setting] = &[
         "Parts that the keys are divided into: a power of two, 1 to 16384; the same on every node, and fixed once the mesh exists.",
     ),
     setting(
+        "cluster.default_eviction",
+        Kind::Text,
+        Some("\"volatile\""),
+        "",
+        "What the databases of a new mesh evict when memory is full: \"volatile\" only keys with an expiry, \"on\" any \
+         key, \"none\" nothing. Give all nodes the same value. For an existing mesh, run `meshwork namespace set default \
+         --eviction on`.",
+    ),
+    setting(
         "cluster.default_reads",
         Kind::Text,
         Some("\"quorum\""),

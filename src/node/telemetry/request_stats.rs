@@ -128,6 +128,8 @@ pub(crate) struct NamespaceStats {
     pub(crate) memory: u64,
     /// Entries that were evicted.
     pub(crate) evictions: u64,
+    /// See `NamespaceFigures::has_evicted`.
+    pub(crate) has_evicted: bool,
     /// By `KINDS`.
     pub(crate) errors: [u64; KINDS.len()],
     /// By `OPS`.
@@ -160,6 +162,7 @@ impl NamespaceStats {
         self.misses += other.misses;
         self.memory += other.memory;
         self.evictions += other.evictions;
+        self.has_evicted |= other.has_evicted;
         self.errors.iter_mut().zip(other.errors).for_each(|(sum, count)| *sum += count);
         for (sum, durations) in self.durations.iter_mut().zip(other.durations) {
             sum.classes.iter_mut().zip(durations.classes).for_each(|(sum, count)| *sum += count);
@@ -420,6 +423,7 @@ pub(crate) fn figures(namespace_stats: &[NamespaceStats], predictions: &Predicti
             misses: space.misses,
             memory_bytes: space.memory,
             evictions: space.evictions,
+            has_evicted: space.has_evicted,
             reads,
             writes,
             predicted: predicted.hits,

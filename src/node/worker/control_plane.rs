@@ -264,10 +264,10 @@ impl ControlPlane {
                 let caller = Caller { link: LinkId::INTERNAL.0, id: 0 };
                 let has_table = self.config.namespaces.contains(&namespace);
                 let value_max = view.settings.default_value_max();
-                let namespace = self.config.with_defaults(namespace, value_max);
+                let namespace = self.config.with_defaults(namespace, value_max, &view.namespaces);
                 let request = match view.namespaces.get(namespace.id()) {
                     Some(default) if default.name == DEFAULT => {
-                        configure_default(default, namespace, value_max, may_found && self.node.is_founder())
+                        configure_default(default, namespace, may_found && self.may_configure_default(&view))
                     }
                     // `resp.durable` leaves the other settings to the operator.
                     Some(known) if !has_table && known.ack.is_durable() => continue,
@@ -286,11 +286,17 @@ impl ControlPlane {
             self.may_set_default_reads = false;
             let Some(default) = view.namespaces.get(NamespaceId::of(DEFAULT)) else { return };
             let table = default.clone().with_reads(self.config.default_reads);
-            let change = configure_default(default, table, view.settings.default_value_max(), true);
+            let change = configure_default(default, table, self.may_configure_default(&view));
             if matches!(change, ClientControl::NamespaceChange { .. }) {
                 self.request(now, change);
             }
         }
+    }
+
+    /// Whether this node has founded the mesh, and no operator has changed `default` since.
+    fn may_configure_default(&self, view: &View) -> bool {
+        let (value_max, eviction) = (view.settings.default_value_max(), self.config.founding_eviction());
+        self.node.is_founder() && is_default_as_founded(&view.namespaces, value_max, eviction)
     }
 
     /// Offers the configured regions to the control plane.
@@ -606,9 +612,20 @@ pub(crate) async fn run_stored(worker_ref: crate::worker::WorkerRef) {
     }
 }
 
+/// Whether `default` has the settings of its founder. A Redis client's keyspace events do not count as a change.
+fn is_default_as_founded(table: &NamespaceTable, value_max: u32, eviction: &str) -> bool {
+    let id = NamespaceId::of(DEFAULT);
+    let has_only_events = |default: &Namespace| {
+        let built_in = NamespaceTable::with_default(default.n).get(id).cloned();
+        let founded = built_in.and_then(|it| Namespace { value_max, ..it }.with_eviction_name(eviction).ok());
+        founded == Some(default.clone().with_keyspace_events(""))
+    };
+    table.is_as_founded(id) || table.get(id).is_some_and(has_only_events)
+}
+
 /// The request for the table of the namespace `default`. It replaces only the built-in settings of a new mesh: every
 /// founder makes it, and a late one must not undo an operator's change. Any other difference is refused with a warning.
-fn configure_default(default: &Namespace, table: Namespace, value_max: u32, is_new_mesh: bool) -> ClientControl {
+fn configure_default(default: &Namespace, table: Namespace, is_as_founded: bool) -> ClientControl {
     if (table.n, table.ack) != (default.n, default.ack) {
         tracing::warn!(
             "n and ack of the namespace \"default\" are fixed: set resp.durable, or name another namespace in resp.databases"
@@ -616,9 +633,7 @@ fn configure_default(default: &Namespace, table: Namespace, value_max: u32, is_n
     }
     let mut after = Box::new(table.with_keyspace_events(default.keyspace_events()));
     (after.n, after.ack) = (default.n, default.ack);
-    let built_in = NamespaceTable::with_default(default.n).get(default.id()).cloned();
-    if is_new_mesh && built_in.map(|it| Namespace { value_max, ..it }) == Some(default.clone().with_keyspace_events(""))
-    {
+    if is_as_founded {
         ClientControl::NamespaceChange { before: Box::new(default.clone()), after }
     } else {
         ClientControl::NamespaceCreate(after)
@@ -628,24 +643,18 @@ fn configure_default(default: &Namespace, table: Namespace, value_max: u32, is_n
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meshwork_core::value::{Hlc, Version};
 
     #[test]
-    fn the_table_default_replaces_the_built_in_settings_of_a_new_mesh_and_no_others() {
-        let built_in = NamespaceTable::with_default(3).get(NamespaceId::of(DEFAULT)).unwrap().clone();
-        let with_value_max = |bytes| {
-            let mut namespace = built_in.clone();
-            namespace.value_max = bytes;
-            namespace
+    fn only_a_change_of_keyspace_events_leaves_default_as_it_was_founded() {
+        let founded = Namespace::new(DEFAULT).with_eviction_name("volatile").unwrap();
+        let is_as_founded = |after: Namespace| {
+            let mut table = NamespaceTable::with_default(3);
+            table.change(&Namespace::new(DEFAULT), after, 3, Version { hlc: Hlc(9), ..Version::ZERO }).unwrap();
+            is_default_as_founded(&table, founded.value_max, "volatile")
         };
-        let replaces = |default: &Namespace, is_new_mesh| {
-            matches!(
-                configure_default(default, with_value_max(2_000), built_in.value_max, is_new_mesh),
-                ClientControl::NamespaceChange { .. }
-            )
-        };
-        assert!(replaces(&built_in, true));
-        assert!(replaces(&built_in.clone().with_keyspace_events("KEA"), true));
-        assert!(!replaces(&built_in, false));
-        assert!(!replaces(&with_value_max(3_000), true), "an operator has changed it");
+        assert!(is_as_founded(founded.clone().with_keyspace_events("KEA")));
+        assert!(!is_as_founded(Namespace { value_max: 3_000, ..founded.clone() }));
+        assert!(!is_as_founded(founded.clone().with_eviction_name("none").unwrap()));
     }
 }

@@ -274,6 +274,9 @@ impl Worker {
             let hints = self.shard.hints_by_target();
             let held = |namespace| (self.shard.memory_of(namespace), self.shard.evictions_of(namespace));
             let mut namespace_stats = self.out.request_stats.namespace_stats(held);
+            for stats in &mut namespace_stats {
+                stats.has_evicted = stats.namespace.as_ref().is_some_and(|it| self.shard.has_evicted_since_flush(it.0));
+            }
             namespace_stats.extend(self.shard.request_stats().namespace_stats(|_| (0, 0)));
             let round_trips = self.out.links.update_round_trips();
             self.out.shared.publish_stats(self.out.shard, namespace_stats, hints, round_trips);

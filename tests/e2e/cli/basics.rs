@@ -363,10 +363,18 @@ fn dev_with_a_twitter_load_ends_without_errors() {
 }
 
 #[test]
+fn dev_refuses_a_redis_port_that_another_program_has() {
+    let (home, taken) = (tempfile::tempdir().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let port = taken.local_addr().unwrap().port().to_string();
+    let dev = ["dev", "--nodes", "1", "--memory", "32MiB", "--redis-port", &port];
+    alone(home.path(), &dev).ended(1).says(&[&format!("port {port} is taken"), "--redis-port"]);
+}
+
+#[test]
 fn a_second_terminal_needs_no_settings_while_dev_runs() {
     let home = tempfile::tempdir().unwrap();
     let mut command = binary(home.path());
-    command.args(["dev", "--memory", "32MiB", "--nodes", "2"]);
+    command.args(["dev", "--memory", "32MiB", "--nodes", "2", "--redis-port", "0"]);
     let mut dev = Process::start("dev", command, home.path().join("dev.log"));
     wait_for(LIMIT, "dev to be ready", || {
         assert!(dev.ended().is_none(), "{}", dev.said());

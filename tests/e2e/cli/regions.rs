@@ -124,7 +124,7 @@ fn writes_and_flushes_cross_in_linked_namespaces_only() {
 fn invalidations_drop_the_other_value_unless_the_write_only_fills() {
     let dev = Dev::start("--nodes 1");
     for region in ["eu", "us"] {
-        dev.run(region, "namespace set default --send invalidations").done();
+        dev.run(region, "namespace set default --send invalidations --eviction on").done();
         assert_eq!(dev.run(region, "namespace show default -o json").json()["send"], "invalidations");
     }
     let [mut eu, mut us] = ["eu", "us"].map(|region| Client::connect(dev.address(region, "/redis").port()));

@@ -209,11 +209,10 @@ fn a_namespace_without_eviction_refuses_writes_with_words_when_memory_is_full() 
     assert_eq!(answer.status, meshwork_core::wire::client::Status::NotFound, "reads go on");
 }
 
-/// A mesh with Redis ports and the namespace `db1`, and clients of `default` and `db1` at its first node.
+/// A pure cache with Redis ports and the namespace `db1`, and clients of `default` and `db1` at its first node.
 fn with_db1(plan: Plan, settings: &[&str]) -> (Mesh, Client, Client) {
-    let sets = [&plan.sets[..], &["resp.listen=127.0.0.1:0"]].concat();
+    let sets = [&plan.sets[..], &["resp.listen=127.0.0.1:0", "cluster.default_eviction=on"]].concat();
     let mesh = Mesh::start(Plan { sets, ..plan });
-    mesh.admin(&["upgrade", "finalize"]).done();
     mesh.admin(&[&["namespace", "create", "db1"], settings].concat()).done();
     let port = resp::port(&mesh.nodes[0]);
     let (default, mut db1) = (Client::connect(port), Client::connect(port));

@@ -50,7 +50,8 @@ fn read_and_fill(mesh: &Mesh, value_bytes: usize) -> f64 {
         let reads: Vec<Vec<&[u8]>> = keys.iter().map(|key| vec![b"STRLEN", key.as_bytes()]).collect();
         let answers = pipeline(client, &reads);
         let missed = keys.iter().zip(answers).filter(|(_, answer)| answer == ":0");
-        let fills: Vec<Vec<&[u8]>> = missed.map(|(key, _)| vec![b"SET", key.as_bytes(), &value]).collect();
+        let fills: Vec<Vec<&[u8]>> =
+            missed.map(|(key, _)| vec![b"SET", key.as_bytes(), &value, b"EX", b"3600"]).collect();
         misses += fills.len();
         assert!(pipeline(client, &fills).iter().all(|answer| answer.contains("OK")));
     }

@@ -39,7 +39,7 @@ impl Setup {
     pub(super) fn of(rows: &[&Condition]) -> Option<Self> {
         let mut setup = Self::default();
         rows.iter().for_each(|row| (row.set)(&mut setup));
-        // The ring may lose values, so only a namespace that may evict every entry uses it.
+        // The ring may lose values, and most keys of the workload have no expiry.
         let needs_eviction = setup.has_tier && !setup.is_durable;
         // Large collections cannot move to the tier, so a full cache would have to evict them.
         let loses_data = setup.is_full_cache() && setup.has_large_collections;

@@ -80,7 +80,6 @@ impl Site {
             let is_on = |node: usize| site.mesh.nodes[node].status().is_ok_and(|it| it["upgrade"]["off"][0].is_null());
             site.mesh.admin(&["upgrade", "finalize"]).code() == 0 && (0..nodes).all(is_on)
         });
-        // A namespace with volatile eviction exists only after that.
         site.await_clients(&all);
         site.cluster_client.read_slots();
         site

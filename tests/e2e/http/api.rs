@@ -141,13 +141,9 @@ fn a_change_by_the_command_line_is_in_the_log_with_its_caller() {
 }
 
 #[test]
-fn a_configured_namespace_with_readers_waits_for_its_feature_and_then_admits_nobody_else() {
+fn a_configured_namespace_with_readers_admits_nobody_else() {
     let tables = "[[namespace]]\nname = \"closed\"\nreaders = [\"shop\"]\n";
     let mesh = Mesh::start(Plan { nodes: 1, tables, ..Plan::default() });
-    mesh.nodes[0].says(&["waits for a feature", "closed", "upgrade finalize"]);
-    mesh.cli(&["get", "k", "-n", "closed"]).ended(1).says(&["no namespace"]);
-    mesh.admin(&["upgrade", "finalize", "--dry-run"]).done().says(&["nothing was changed", "namespace-limits"]);
-    mesh.admin(&["upgrade", "finalize"]).done().says(&["namespace-limits", " turned on"]);
     wait_for(LIMIT, "the namespace", || {
         let listed = mesh.cli(&["namespace", "list"]).done().out;
         if listed.contains("closed") { Ok(()) } else { Err(listed) }

@@ -265,30 +265,27 @@ fn settings_of_a_namespace_change_after_their_effect_was_shown() {
 }
 
 #[test]
-fn limits_of_a_namespace_need_the_end_of_an_upgrade_and_a_refusal_keeps_what_was_entered() {
+fn the_limits_of_a_namespace_change_and_going_back_keeps_what_was_entered() {
     let home = tempfile::tempdir().unwrap();
     let Some(browser) = browser("console limits", home.path()) else { return };
     let mesh = Mesh::start(Plan { nodes: 1, kept: true, sets: vec!["http.open=admin"], ..Plan::default() });
     browser.open(&format!("http://{}/#/namespaces", mesh.nodes[0].http));
     browser.until("the namespace", "document.querySelector('tbody th')?.textContent == 'default'");
     browser.run(&click("Change"));
-    let finalize = "textContent.includes('meshwork upgrade finalize')";
-    browser.until("what to do first", &format!("document.querySelector('dialog .note')?.{finalize}"));
+    browser.until("the form", "!!document.querySelector('dialog [name=memory]')");
     for (name, value) in [("memory", "1.5"), ("writers", "shop, stock")] {
         browser.run(&format!("document.querySelector('dialog [name={name}]').value = '{value}'"));
     }
-    let agree = || {
+    let next = || {
         browser.run(&click("Next"));
         let effect = "document.querySelector('dialog')?.textContent.includes('from everybody to shop, stock')";
         browser.until("the effect", effect);
-        browser.run("document.querySelector('dialog button.main').click()");
     };
-    agree();
-    browser.until("the refusal", &format!("document.querySelector('dialog .note.bad')?.{finalize}"));
-    mesh.admin(&["upgrade", "finalize"]).done();
+    next();
     browser.run(&click("Back"));
     browser.until("what was entered", "document.querySelector('dialog [name=memory]')?.value == '1.5'");
-    agree();
+    next();
+    browser.run("document.querySelector('dialog button.main').click()");
     browser.until("the limits", "document.querySelector('tbody th').textContent.includes('Writers: shop and stock')");
     let shown = mesh.cli(&["namespace", "show", "default", "-o", "json"]).done().json();
     assert_eq!(shown["memory_max"], 3 << 19, "{shown}");

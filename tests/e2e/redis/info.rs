@@ -15,7 +15,7 @@ fn the_eviction_policy_and_the_keys_are_those_of_each_database() {
     let mesh = mesh(1);
     mesh.admin(&["namespace", "create", "db1", "--eviction", "none"]).done();
     let mut client = Client::connect(port(&mesh.nodes[0]));
-    for (database, policy) in [(1, "noeviction"), (0, "allkeys-lfu")] {
+    for (database, policy) in [(1, "noeviction"), (0, "volatile-lfu")] {
         client.ask(&format!("SELECT {database}"));
         client.ask_until("CONFIG GET maxmemory-policy", policy);
         assert_eq!(field(&client.ask("INFO memory"), "maxmemory_policy"), policy);

@@ -254,37 +254,9 @@ fn readers_that_wait_hear_of_entries_that_came_through_any_node() {
 }
 
 #[test]
-fn before_finalize_a_full_stream_goes_on_without_what_nobody_needs() {
-    let mesh =
-        Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() }).with_small_values();
+fn the_last_id_of_a_stream_stays_above_its_entries_and_its_deleted_ones() {
+    let mesh = Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
     let mut client = Client::connect(&format!("127.0.0.1:{}", port(&mesh.nodes[0]))).expect("the mesh listens");
-    let text = "x".repeat(10_000);
-    // Three times as much as fits.
-    let mut fill = |stream: &str, options: &str, groups: &[&str]| {
-        for group in groups {
-            assert_eq!(client.ask(&format!("XGROUP CREATE {stream} {group} 0 MKSTREAM")), "+OK");
-        }
-        for number in 0..250 {
-            let added = client.ask(&format!("XADD {stream} {options}{number}-1 text {text}"));
-            if added.starts_with('-') {
-                return (added, number);
-            }
-            // The first group is one entry behind.
-            for group in &groups[..groups.len().min(1 + number)] {
-                let given = client.ask(&format!("XREADGROUP GROUP {group} one COUNT 1 STREAMS {stream} >"));
-                assert!(given.contains("text"), "{given}");
-                let id = given.split('"').nth(3).expect("an id");
-                assert_eq!(client.ask(&format!("XACK {stream} {group} {id}")), ":1");
-            }
-        }
-        (client.ask(&format!("XLEN {stream}")), 250)
-    };
-    for (options, groups) in [("MAXLEN ~ 1000 ", &[][..]), ("", &["workers"][..]), ("", &["workers", "others"][..])] {
-        let (length, added) = fill(&format!("{}{}", options.len(), groups.len()), options, groups);
-        assert!(added == 250 && length[1..].parse::<u32>().is_ok_and(|length| (50..80).contains(&length)), "{length}");
-    }
-    let (refused, added) = fill("kept", "", &[]);
-    assert!(refused.starts_with("-TOOLARGE ") && added > 70, "{refused}, {added}");
     for (line, answer) in [
         ("XADD s 5 a 1", "\"5-0\""),
         ("XDEL s 5", ":1"),

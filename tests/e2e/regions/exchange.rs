@@ -130,10 +130,6 @@ fn tables_of_the_configuration_link_two_clusters_of_one_authority() {
     append(&eu, &(namespace("us") + &table("us", &us).replace(&us.seeds(), &wrong)));
     append(&eu, "[[namespace]]\nname = \"later\"\nregions = [\"ap\"]\n");
     eu.launch_as(0, serve);
-    for mesh in [&eu, &us] {
-        mesh.nodes[0].says(&["a region of the configuration waits", "upgrade finalize"]);
-        regions::finalize(mesh);
-    }
     eu.nodes[0].says(&["a namespace of the configuration waits for a region", "later"]);
     regions::wait_for_status(&eu.nodes[0], "us", |link| !link.namespaces.is_empty());
     let corrected = std::fs::read_to_string(&eu.nodes[0].config).unwrap().replace(&wrong, &us.seeds());

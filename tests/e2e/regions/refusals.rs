@@ -64,7 +64,7 @@ fn a_value_that_is_too_large_there_is_counted_and_the_limits_of_local_writes_ref
 
 #[test]
 fn entries_below_a_watermark_are_counted_and_cross_after_a_replacement() {
-    let [eu, us] = unlinked("16MiB", ["", "--memory-max 1MiB"]);
+    let [eu, us] = unlinked("16MiB", ["--eviction on", "--eviction on --memory-max 1MiB"]);
     let (mut in_eu, mut in_us) = (db1(&eu, 0), db1(&us, 0));
     (0..50).for_each(|key| expect(&mut in_eu, &format!("SET old-{key} yes"), "+OK"));
     // Tombstones above 5 % of the memory are dropped, which raises the tombstone watermarks.

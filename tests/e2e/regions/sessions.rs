@@ -52,7 +52,6 @@ fn no_logout_is_undone_and_no_session_in_use_ends() {
     set_cut([&eu, &us], false);
     regions::link_all(&[("eu", &eu), ("us", &us)], "default");
     operate(&eu, "namespace set default --merge sessions").ended(2).says(&["needs eviction none"]);
-    operate(&eu, "namespace set default --eviction volatile").ended(2).says(&["cannot be linked"]);
     let changed = operate(&eu, "namespace set default --merge sessions --eviction none").done();
     assert!(format!("{changed:?}").contains("set it in us, too"), "{changed:?}");
     until_printed(&us, "check", &["merge is standard here and sessions there", "--merge"]);

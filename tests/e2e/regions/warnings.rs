@@ -22,7 +22,7 @@ fn both_regions_name_the_settings_that_differ() {
     operate(&eu, "namespace create db1 --value-max 2KiB").done();
     operate(&us, "namespace create db1 --value-max 1KiB --eviction none --ttl-max 1m --ttl-default 1s").done();
     regions::link_all(&[("eu", &eu), ("us", &us)], "db1");
-    let words = ["eviction is on here and none there", "ttl_max is unlimited here and 60 s there", "--value-max"];
+    let words = ["eviction is volatile here and none there", "ttl_max is unlimited here and 60 s there", "--value-max"];
     until_printed(&eu, "check", &words).ended(1);
     until_printed(&us, "check", &["db1 differ in the region eu", "value_max is 1024 bytes here and 2048 bytes there"]);
 

@@ -5,7 +5,6 @@
 use crate::support::{
     command::{alone, finish},
     mesh::{Mesh, Plan},
-    process::Process,
     wait::{LIMIT, run, run_steps, wait_for, wait_until},
 };
 use meshwork_client::{Namespace, Profile, Tls};
@@ -296,7 +295,7 @@ fn status_counts_the_plain_text_and_the_old_keys_of_unused_stores_and_rings() {
 }
 
 #[test]
-fn a_plain_store_is_encrypted_after_finalize_even_if_the_node_is_killed_in_the_rewrite() {
+fn a_plain_store_is_encrypted_even_if_the_node_is_killed_in_the_rewrite() {
     let mut mesh = planned(1);
     start(&mut mesh, None);
     write(&mesh, "large", 60);
@@ -306,20 +305,13 @@ fn a_plain_store_is_encrypted_after_finalize_even_if_the_node_is_killed_in_the_r
     assert!(!files_with_plain_text(&mesh).is_empty(), "the search finds plain text");
 
     start(&mut mesh, Some("keys"));
-    status_says(&mesh, "the store holds plain text: run `meshwork upgrade finalize`");
     let (staging, data_key) = (data_dir(&mesh).join("store.encrypting"), data_dir(&mesh).join("store/keys"));
-    assert!(!staging.exists() && !data_key.exists(), "an older version can still read the store");
-    let written = kill_during_writes(&mut mesh, "small", |mesh| {
-        // The node may die before it answers, so the test does not wait for the command.
-        let finalize = mesh.command(&mesh.seeds(), &mesh.admin, &["upgrade", "finalize"]);
-        let _finalize = Process::start("finalize", finalize, mesh.home().join("finalize.log"));
+    let written = kill_during_writes(&mut mesh, "small", |_| {
         spin_until("the rewrite", || staging.join("store/version").exists() || data_key.exists());
     });
     println!("the kill interrupted the rewrite: {}", staging.exists());
 
     start(&mut mesh, Some("keys"));
-    // The kill may have come before the node stored the first `finalize`.
-    mesh.admin(&["upgrade", "finalize"]).done();
     let later = kill_during_writes(&mut mesh, "later", |mesh| {
         wait_until("the rewrite to end", || encryption(mesh)["has_plain_text"] == false);
     });

@@ -161,8 +161,13 @@ fn catching_up(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
 /// The name and the exact value of each setting.
 fn setting_words(settings: LinkedSettings) -> [(&'static str, String); 4] {
     let duration = |ms: u64| format!("{} s", ms as f64 / 1000.0);
+    let eviction = match (settings.evicts, settings.evicts_volatile) {
+        (true, _) => "on",
+        (false, true) => "volatile",
+        (false, false) => "none",
+    };
     [
-        ("eviction", if settings.evicts { "on" } else { "none" }.to_owned()),
+        ("eviction", eviction.to_owned()),
         ("merge", settings.merge.name().to_owned()),
         ("ttl_max", settings.ttl_max.map_or_else(|| "unlimited".to_owned(), duration)),
         ("value_max", format!("{} bytes", settings.value_max)),

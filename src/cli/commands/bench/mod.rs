@@ -40,6 +40,8 @@ use tokio::sync::Barrier;
 
 /// A run ends when no node has answered for this long. A restart takes less.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(10);
+/// The default TTL in a volatile namespace. Keys without one would fill it, and the mesh would reject all writes.
+const VOLATILE_TTL: Duration = Duration::from_hours(24);
 
 /// `meshwork bench`.
 pub(crate) fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
@@ -50,8 +52,14 @@ pub(crate) fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
         return runtime.block_on(measure(plan, connector, false, output));
     }
     runtime.block_on(async {
-        let shape =
-            dev::nodes::MeshSize { nodes: 1, shards: args.shards, memory: args.memory, tier: None, has_slots: false };
+        let shape = dev::nodes::MeshSize {
+            nodes: 1,
+            shards: args.shards,
+            memory: args.memory,
+            tier: None,
+            has_slots: false,
+            eviction: "volatile",
+        };
         let mut node = dev::nodes::Nodes::start(shape, None).await?;
         let result = measure(plan, Connector::embedded(node.link()), true, output).await;
         node.stop().await;
@@ -74,10 +82,16 @@ struct End {
 }
 
 /// Runs the plan.
-async fn find(plan: Plan, connector: Connector, embedded: bool, output: Output) -> Result<(Report, End), Failure> {
+async fn find(mut plan: Plan, connector: Connector, embedded: bool, output: Output) -> Result<(Report, End), Failure> {
     // A separate client for control requests. A wrong address or certificate fails here first.
     let control = connector.clone().connect().await?;
     let namespace = namespace(&control, &plan).await?;
+    if namespace.evicts_volatile()
+        && namespace.ttl_default.or(namespace.ttl_max).is_none()
+        && plan.ttls.longest().is_none()
+    {
+        plan.ttls = workload::Ttls::new(&[(VOLATILE_TTL, 1.0)]);
+    }
     let before = evictions(&control).await;
     let config = plan.describe(embedded);
     let shared = Arc::new(Shared {
@@ -275,7 +289,14 @@ mod tests {
     fn embedded(line: &str) -> Report {
         let plan = Line::try_parse_from(std::iter::once("bench").chain(line.split(' '))).unwrap().bench.plan().unwrap();
         crate::runtime::block_on(async {
-            let shape = dev::nodes::MeshSize { nodes: 1, shards: 1, memory: 64 << 20, tier: None, has_slots: false };
+            let shape = dev::nodes::MeshSize {
+                nodes: 1,
+                shards: 1,
+                memory: 64 << 20,
+                tier: None,
+                has_slots: false,
+                eviction: "volatile",
+            };
             let mut node = dev::nodes::Nodes::start(shape, None).await?;
             let output = Output::new(Format::Json, true);
             let (report, end) = find(plan, Connector::embedded(node.link()), true, output).await?;

@@ -41,7 +41,7 @@ pub(crate) struct BenchArgs {
     /// Zipf exponent of the keys' popularity; 0 is uniform
     #[arg(long, value_parser = exponent, value_name = "S")]
     zipf: Option<f64>,
-    /// Time to live of every write
+    /// Time to live of every write [default: the namespace's; else 1d if it evicts only keys with an expiry]
     #[arg(long, value_parser = units::ttl, value_name = "DURATION")]
     ttl: Option<Duration>,
     /// Length of the measured phase

@@ -17,6 +17,7 @@ use crate::signals::Signals;
 use crate::{log, open_files};
 use clap::Args;
 use futures_util::future::{join_all, select_all};
+use meshwork_core::namespace::EVICTION_NAMES;
 use meshwork_node::config::LogFormat;
 use nodes::{MeshSize, Nodes};
 use relay::Relay;
@@ -41,6 +42,13 @@ pub(crate) struct DevArgs {
     /// How keys find their owners. With slots, each node has a Redis port, and they form a Redis Cluster
     #[arg(long, default_value = "hash", value_parser = ["hash", "slots"], value_name = "KIND")]
     placement: String,
+    /// When memory is full: evict only keys with an expiry (volatile), any key as a pure cache (on), or nothing (none)
+    #[arg(long, default_value = "volatile", value_parser = EVICTION_NAMES)]
+    eviction: String,
+    /// The first Redis port; 0 takes a free one [default: 6379; with a command, JSON output or --no-context, the next
+    /// free one]
+    #[arg(long, value_name = "PORT")]
+    redis_port: Option<u16>,
     /// Start 2 or 3 linked meshes, the regions eu, us and ap; each has --nodes nodes
     #[arg(long, value_parser = clap::value_parser!(u16).range(2..=3), value_name = "K")]
     regions: Option<u16>,
@@ -67,7 +75,12 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     open_files::raise_to_portable_limit();
     let mut signals = Signals::new()?.and_hangup()?;
     let has_slots = args.placement == "slots";
-    let shape = MeshSize { nodes: args.nodes, shards: args.shards, memory: args.memory, tier: args.tier, has_slots };
+    let eviction = EVICTION_NAMES.into_iter().find(|name| *name == args.eviction).expect("clap has checked it");
+    let DevArgs { nodes, shards, memory, tier, .. } = args;
+    let shape = MeshSize { nodes, shards, memory, tier, has_slots, eviction };
+    // A person's `redis-cli` would reach the program that has the port. Programs are told the address.
+    let is_for_person = args.command.is_empty() && !args.no_context && !output.is_json();
+    let is_port_fixed = is_for_person || args.redis_port.is_some();
     let started = tokio::select! {
         started = start(&args, shape) => started,
         signal = signals.next() => {
@@ -81,13 +94,14 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     for nodes in &meshes {
         let first = gateways.len();
         for link in nodes.links().take(if has_slots { usize::MAX } else { 1 }) {
-            gateways.push(resp::serve_for_dev(&link, &nodes.context(), args.memory, has_slots)?);
+            let ports = resp::dev_ports(args.redis_port, is_port_fixed && gateways.is_empty());
+            gateways.push(resp::serve_for_dev(&link, &nodes.context(), memory, has_slots, ports)?);
         }
         let redis = format!("redis://{}", gateways[first].address());
         accesses.push(Access { name: nodes.cluster(), context: nodes.context(), http: nodes.http(), redis, has_slots });
     }
     let contexts =
-        if args.no_context { Vec::new() } else { write_contexts(&accesses, !args.command.is_empty(), output) };
+        if args.no_context { Vec::new() } else { write_contexts(&accesses, args.command.is_empty(), output) };
     let run = async {
         if !args.command.is_empty() {
             return child::run(&args.command, &accesses, &mut signals).await;
@@ -156,10 +170,10 @@ impl Access {
 
 /// Writes the context `dev` for the first mesh, then one for each region. The meshes work without contexts, so a
 /// failure is only reported.
-fn write_contexts(meshes: &[Access], yields: bool, output: Output) -> Vec<DevContext> {
+fn write_contexts(meshes: &[Access], is_for_terminals: bool, output: Output) -> Vec<DevContext> {
     let regions = meshes.iter().filter(|_| meshes.len() > 1).map(|mesh| (mesh.context_name(), mesh));
     let write = |(name, mesh): (String, &Access)| {
-        context::write_dev_context(&name, mesh.context.clone(), yields).unwrap_or_else(|failure| {
+        context::write_dev_context(&name, mesh.context.clone(), is_for_terminals).unwrap_or_else(|failure| {
             output.say(format!("no context for other terminals: {failure}"));
             None
         })

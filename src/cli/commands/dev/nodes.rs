@@ -49,6 +49,8 @@ pub(crate) struct MeshSize {
     pub(crate) tier: Option<u64>,
     /// Whether a key's Redis slot selects its partition.
     pub(crate) has_slots: bool,
+    /// `cluster.default_eviction`.
+    pub(crate) eviction: &'static str,
 }
 
 /// One of the meshes that start together.
@@ -201,6 +203,7 @@ impl Nodes {
             format!("cluster.n={}", shape.nodes.min(3)),
             format!("cluster.bootstrap_expect={}", shape.nodes),
             "cluster.replace_by_name=true".to_owned(),
+            format!("cluster.default_eviction={}", shape.eviction),
             format!("node.name={name}"),
             "node.zone=dev".to_owned(),
             format!("node.shards={}", shape.shards),
@@ -340,7 +343,8 @@ const _: () = assert!(16 * UDP_PER_NODE <= BLOCK && UDP + BLOCKS * BLOCK < 32_76
 mod tests {
     use super::*;
 
-    const SHAPE: MeshSize = MeshSize { nodes: 2, shards: 2, memory: 64 << 20, tier: None, has_slots: false };
+    const SHAPE: MeshSize =
+        MeshSize { nodes: 2, shards: 2, memory: 64 << 20, tier: None, has_slots: false, eviction: "volatile" };
 
     #[test]
     fn a_block_with_a_taken_port_is_not_free() {

@@ -8,6 +8,7 @@ use meshwork_gateway::{Gateway, Options, StartError};
 use meshwork_transport::TlsFiles;
 use std::{
     net::{Ipv4Addr, SocketAddr},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -39,12 +40,19 @@ pub(crate) fn options(memory: u64) -> Options {
     options
 }
 
-/// As `serve`, at port 6379 or the next free one. In a development mesh, clients may create databases.
+/// The ports that a Redis port of `dev` tries: from `first` or 6379 upwards, or only that one if it `is_fixed`.
+pub(crate) fn dev_ports(first: Option<u16>, is_fixed: bool) -> RangeInclusive<u16> {
+    let first = first.unwrap_or(PORT);
+    first..=if is_fixed { first } else { first.saturating_add(PORTS - 1) }
+}
+
+/// As `serve`, at the first free one of `ports`. In a development mesh, clients may create databases.
 pub(crate) fn serve_for_dev(
     link: &Arc<dyn LocalLink>,
     context: &Context,
     memory: u64,
     is_cluster: bool,
+    ports: RangeInclusive<u16>,
 ) -> Result<Gateway, Failure> {
     // With certificates, the gateway reaches a key's owners directly, and all members for a flush.
     let tls = Tls::files(&context.ca, &context.cert, &context.key);
@@ -53,13 +61,19 @@ pub(crate) fn serve_for_dev(
     options.may_create = true;
     options.cluster = is_cluster.then_some(Ipv4Addr::LOCALHOST.into());
     (options.splits_keys, options.redirects) = (is_cluster, is_cluster);
-    for port in PORT..PORT + PORTS {
+    for port in ports.clone() {
         let address = (Ipv4Addr::LOCALHOST, port).into();
         match Gateway::start(address, builder(), options.clone()) {
             Err(StartError::Listen(..)) => {}
             started => return started.map_err(|error| Failure::new(Exit::Failed, error)),
         }
     }
-    Err(Failure::new(Exit::Failed, format!("no free port from {PORT} to {}", PORT + PORTS - 1))
-        .next("stop the programs that use them; `ss -tlnp` lists them"))
+    let what = match ports.into_inner() {
+        (first, last) if first == last => {
+            format!("port {first} is taken, so Redis clients would reach another program")
+        }
+        (first, last) => format!("no free port from {first} to {last}"),
+    };
+    Err(Failure::new(Exit::Failed, what)
+        .next("stop that program, which `ss -tlnp` names, or give another --redis-port"))
 }

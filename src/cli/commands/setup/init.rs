@@ -26,9 +26,13 @@ pub(crate) struct InitArgs {
     /// How keys find their owners. With slots, Redis Cluster clients reach them in one hop [default: hash]
     #[arg(long, value_parser = ["hash", "slots"], value_name = "KIND")]
     placement: Option<String>,
-    /// Keep the keys of Redis clients on disk, and evict none of them. Without it they are a cache in memory
+    /// Keep the keys of Redis clients on disk, and evict none of them. Without it they are only in memory
     #[arg(long)]
     durable: bool,
+    /// When memory is full: evict only keys with an expiry (volatile), any key as a pure cache (on), or nothing (none)
+    /// [default: volatile]
+    #[arg(long, value_parser = meshwork_core::namespace::EVICTION_NAMES, conflicts_with = "durable")]
+    eviction: Option<String>,
     #[command(flatten)]
     ttl: TtlArgs,
     #[command(flatten)]
@@ -143,6 +147,9 @@ fn first_settings(args: &InitArgs, address: &OwnAddress, directory: &NodeDirecto
     }
     if let Some(placement) = &args.placement {
         settings.fix("cluster.placement", quoted(placement));
+    }
+    if let Some(eviction) = &args.eviction {
+        settings.fix("cluster.default_eviction", quoted(eviction));
     }
     settings.set_default("cluster.bootstrap_expect", args.nodes.to_string());
     settings.set_default("cluster.default_reads", quoted("leased"));

@@ -13,6 +13,7 @@ use crate::merkle::TreeName;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::storage::{Evicted, NamespaceSlot};
+use crate::tier::directory::Item;
 use crate::time::{Mono, Wall};
 use crate::value::Version;
 use crate::wire::anti_entropy::{FetchItem, KeyItem, Packed, WatermarkItem};
@@ -116,9 +117,11 @@ impl AntiEntropy {
         let KeyItem { namespace, hash, version, .. } = *listed;
         let partition = hash.partition(cx.config.partitions);
         let rules = cx.replica.live_rules(namespace).filter(|rules| rules.uses_ring() && !listed.gone);
-        let Some(slot) = rules.map(|rules| rules.slot) else { return false };
+        let Some((slot, evicts_all)) = rules.map(|rules| (rules.slot, rules.evictable)) else { return false };
         let Some(confirmed) = cx.hidden.take(partition, listed) else { return false };
-        let Some(item) = confirmed.item() else { return false };
+        // The ring file may have a value without an expiry from an earlier policy, and must not be its only place.
+        let may_evict = |item: &Item<'_>| evicts_all || item.entry().expires_at.is_some();
+        let Some(item) = confirmed.item().filter(may_evict) else { return false };
         let watermark = cx.ownership.tombstone_watermark(partition, namespace);
         let key = KeyRef { namespace, hash, key: item.key };
         // The stub may need the memory that was just freed.

@@ -171,7 +171,7 @@ impl Context {
         let is_dropped = self.replica.is_overwritten(stub) && self.replica.lose_stub(slot, key, stub);
         // A namespace without eviction has no ghosts. So a copy that has lost a value must resync before it votes
         // again.
-        if let Some(rules) = self.replica.rules(key.namespace).filter(|rules| is_dropped && !rules.evictable) {
+        if let Some(rules) = self.replica.rules(key.namespace).filter(|rules| is_dropped && !rules.may_lose_cold()) {
             self.readiness.distrust((rules.n, key.hash.partition(self.config.partitions)));
         }
         is_dropped

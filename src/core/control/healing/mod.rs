@@ -29,11 +29,14 @@ use std::{collections::BTreeSet, time::Duration};
 pub const SKIP_AFTER: Duration = Duration::from_secs(15);
 /// A node that is cut off notices within this time that it has no majority.
 const FENCED_AFTER: Duration = Duration::from_secs(20);
+/// A member must be down this long before garbage may remove it. A refuted suspicion takes less.
+const GARBAGE_AFTER: Duration = Duration::from_secs(3);
 
-/// The delays that have passed for a member that has been down for `time`.
-pub fn overdue(config: &HealingConfig, is_manual: bool, time: Duration) -> Overdue {
+/// The delays that have passed for a member that has been down for `time`. See `Situation::is_filling_with_garbage`.
+pub fn overdue(config: &HealingConfig, is_manual: bool, is_filling_with_garbage: bool, time: Duration) -> Overdue {
     let has_passed = |delay: Option<Duration>| delay.is_some_and(|delay| time >= delay);
     let (replace, remove) = (!is_manual && has_passed(config.replace_after), has_passed(config.remove_after));
+    let remove = remove || is_filling_with_garbage && time >= GARBAGE_AFTER;
     Overdue { skip: time >= SKIP_AFTER || replace || remove, fence: time >= FENCED_AFTER, replace, remove }
 }
 
@@ -68,6 +71,9 @@ pub struct Situation<'a> {
     pub keeps_spares: bool,
     /// Staged changes of roles have waited long enough for more.
     pub is_batched: bool,
+    /// Garbage is about to fill this node, and its cache would then reject writes. No garbage is collected while a
+    /// member is down, so that member is due for removal, even if fewer than N remain.
+    pub is_filling_with_garbage: bool,
 }
 
 impl Situation<'_> {

@@ -147,7 +147,7 @@ impl Situation<'_> {
         let unreplaced = step.removed.iter().filter(|(_, heir)| heir.is_none());
         for member in unreplaced.filter_map(|(node, _)| layout.member(*node)) {
             let left = next.members.iter().filter(|it| (self.is_up)(it.node)).count();
-            if left < usize::from(next.n) {
+            if left < usize::from(next.n) && !self.is_filling_with_garbage {
                 return Err(Obstacle::TooFewNodes { left, n: next.n });
             }
             let zone: Vec<_> = layout.members.iter().filter(|it| it.zone == member.zone).collect();

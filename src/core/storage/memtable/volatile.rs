@@ -10,6 +10,7 @@
 
 use super::Memtable;
 use crate::id::{KeyHash, PartitionId};
+use crate::storage::entries::Entries;
 use crate::storage::quota::Namespace;
 use crate::storage::record::Header;
 use crate::storage::segments::{Class, Handle, namespace_bit, slot_of};
@@ -25,8 +26,9 @@ const RENEWAL_MS: u64 = 5_000;
 /// the tombstones of expired values early.
 const SKEW_MS: u64 = crate::merkle::GRACE_MS;
 
+/// The policy and the volatile bytes of one namespace.
 #[derive(Clone, Copy, Debug, Default)]
-struct Space {
+pub(in crate::storage) struct VolatileShare {
     is_on: bool,
     /// The eviction watermark covers no lasting entry. That stays true if eviction is then turned off.
     spares_lasting: bool,
@@ -36,31 +38,13 @@ struct Space {
     large: u64,
 }
 
-/// The policy and the volatile bytes of each namespace.
+/// The state of volatile eviction that all namespaces share.
 #[derive(Debug, Default)]
 pub(super) struct Volatile {
-    /// By slot.
-    spaces: Vec<Space>,
     /// The weight of each volatile large collection, by key hash and slot.
     large: BTreeMap<(u64, u16), u64>,
     /// A held segment in which the running cleaning had to put a volatile entry.
     mixed: Option<u16>,
-}
-
-impl Volatile {
-    #[inline]
-    fn space(&self, namespace: u16) -> Space {
-        self.spaces.get(usize::from(namespace)).copied().unwrap_or_default()
-    }
-
-    #[inline]
-    fn space_mut(&mut self, namespace: u16) -> &mut Space {
-        let at = usize::from(namespace);
-        if self.spaces.len() <= at {
-            self.spaces.resize(at + 1, Space::default());
-        }
-        &mut self.spaces[at]
-    }
 }
 
 #[inline]
@@ -68,12 +52,48 @@ fn is_volatile(header: &Header) -> bool {
     header.has_expiry() && !header.is_garbage()
 }
 
+impl Namespace {
+    /// Whether it evicts any of its entries.
+    #[inline]
+    pub(in crate::storage) fn evicts(&self) -> bool {
+        self.evictable || self.volatile.is_on
+    }
+
+    /// Whether its policy lets eviction take a record.
+    #[inline]
+    pub(in crate::storage) fn may_evict(&self, header: &Header) -> bool {
+        self.evictable || self.volatile.is_on && is_volatile(header)
+    }
+
+    /// Bytes of the records that eviction may take, without the trees of large collections.
+    pub(in crate::storage) fn evictable_record_bytes(&self) -> u64 {
+        match (self.evictable, self.volatile.is_on) {
+            (true, _) => self.bytes.saturating_sub(self.large),
+            (false, true) => self.volatile.bytes - self.volatile.large,
+            (false, false) => 0,
+        }
+    }
+}
+
+impl Entries {
+    #[inline]
+    fn volatile(&self, namespace: u16) -> VolatileShare {
+        self.namespaces.get(usize::from(namespace)).and_then(Option::as_ref).map_or_default(|it| it.volatile)
+    }
+
+    #[inline]
+    fn volatile_mut(&mut self, namespace: u16) -> &mut VolatileShare {
+        let namespace = self.namespaces[usize::from(namespace)].as_mut();
+        &mut namespace.expect("a namespace is declared before its first use").volatile
+    }
+}
+
 // The policy.
 impl Memtable {
     /// Sets whether a declared namespace without eviction evicts its volatile entries.
     pub(crate) fn set_evicts_volatile(&mut self, slot: NamespaceSlot, is_on: bool) {
         let is_evictable = self.entries.is_evictable(slot.0);
-        let space = self.volatile.space_mut(slot.0);
+        let space = self.entries.volatile_mut(slot.0);
         let begins = is_on && !space.is_on;
         (space.is_on, space.spares_lasting) = (is_on, is_on || space.spares_lasting && !is_evictable);
         if !begins {
@@ -92,7 +112,7 @@ impl Memtable {
 
     #[inline]
     pub(in crate::storage) fn evicts_volatile(&self, namespace: u16) -> bool {
-        self.volatile.space(namespace).is_on
+        self.entries.volatile(namespace).is_on
     }
 
     /// Whether a namespace evicts any of its entries.
@@ -116,13 +136,13 @@ impl Memtable {
     /// Whether the policy of its namespace lets eviction take a record.
     #[inline]
     pub(in crate::storage) fn may_evict(&self, header: &Header) -> bool {
-        self.entries.is_evictable(header.namespace()) || self.is_cached(header)
+        self.entries.namespaces[usize::from(header.namespace())].as_ref().is_some_and(|it| it.may_evict(header))
     }
 
     /// Whether the eviction watermark of a namespace is void for lasting entries.
     #[inline]
     pub(crate) fn spares_lasting(&self, slot: NamespaceSlot) -> bool {
-        self.volatile.space(slot.0).spares_lasting
+        self.entries.volatile(slot.0).spares_lasting
     }
 
     /// The watermarks that apply to an entry.
@@ -163,7 +183,7 @@ impl Memtable {
     #[inline]
     pub(in crate::storage) fn count_volatile(&mut self, header: &Header, added: bool) {
         if is_volatile(header) {
-            let (bytes, size) = (&mut self.volatile.space_mut(header.namespace()).bytes, u64::from(header.needed()));
+            let (bytes, size) = (&mut self.entries.volatile_mut(header.namespace()).bytes, u64::from(header.needed()));
             *bytes = if added { *bytes + size } else { *bytes - size };
         }
     }
@@ -174,19 +194,19 @@ impl Memtable {
         let counts = weight > 0 && header.is_some_and(|it| is_volatile(&Header::read(self.entries.log.record(it))));
         let before =
             if counts { self.volatile.large.insert(place, weight) } else { self.volatile.large.remove(&place) };
-        let (before, after, space) = (before.unwrap_or(0), u64::from(counts) * weight, self.volatile.space_mut(slot));
+        let (before, after, space) = (before.unwrap_or(0), u64::from(counts) * weight, self.entries.volatile_mut(slot));
         (space.bytes, space.large) = (space.bytes + after - before, space.large + after - before);
     }
 
     /// The part of a namespace's bytes that is `is_cached`.
     pub(in crate::storage) fn cached_bytes(&self, namespace: u16) -> u64 {
-        let space = self.volatile.space(namespace);
+        let space = self.entries.volatile(namespace);
         if space.is_on { space.bytes } else { 0 }
     }
 
     /// The weight of all large collections that are `is_cached`.
     pub(in crate::storage) fn cached_large_bytes(&self) -> u64 {
-        self.volatile.spaces.iter().filter(|space| space.is_on).map(|space| space.large).sum()
+        self.entries.namespaces.iter().flatten().filter(|it| it.volatile.is_on).map(|it| it.volatile.large).sum()
     }
 
     /// Whether the large collection under a key hash is `is_cached`.

@@ -108,12 +108,11 @@ impl Predictor {
                 continue;
             };
             let hits = hits.get(&Some(namespace.id())).copied();
-            let evicts = namespace.eviction == Eviction::On;
-            if let Some((target, hits)) = namespace.hit_target().filter(|_| evicts).zip(hits.or(of_node)) {
+            if let Some((target, hits)) = namespace.hit_target().filter(|_| namespace.evicts()).zip(hits.or(of_node)) {
                 memory_wanted = memory_wanted.max(hits::memory_for(&hits, target / 100.0));
             }
             let limits = [
-                (memory.filter(|_| !evicts), "memory.limit"),
+                (memory.filter(|_| namespace.eviction != Eviction::On), "memory.limit"),
                 (self.quota_full_in(sample.now, namespace, stats.memory), "memory_max"),
                 (disk.filter(|_| namespace.ack.is_durable()), "disk"),
             ];
@@ -125,7 +124,7 @@ impl Predictor {
     }
 
     fn quota_full_in(&mut self, now: Mono, namespace: &Namespace, used: u64) -> Option<u64> {
-        let most = namespace.memory_max.filter(|_| namespace.eviction == Eviction::None)?;
+        let most = namespace.memory_max.filter(|_| !namespace.evicts())?;
         let runway = self.quotas.entry((namespace.id(), most)).or_default();
         runway.full_in(now, most.saturating_sub(used), most / FULL_SHARE)
     }

@@ -16,11 +16,14 @@ pub(crate) fn founding(config: &Config) -> Founding {
     let defaults = MeshDefaults::fitting(config.memory.bytes() / u64::from(config.node.shards));
     Founding {
         defaults,
+        eviction: config.founding_eviction(),
         // The guard costs a lone node its logins. Other meshes get it with their first token.
         guards_tokens: config.issuer_address.is_some(),
         first_database: config.has_durable_database().then(|| DURABLE_DATABASE.to_owned()),
         // A table may need a feature or a region, so it is applied later.
-        namespace: config.durable_database().map(|it| config.with_defaults(it, defaults.value_max)),
+        namespace: config
+            .durable_database()
+            .map(|it| config.with_defaults(it, defaults.value_max, &Default::default())),
     }
 }
 

@@ -1,10 +1,10 @@
-//! `eviction = volatile`: a queue and keys without an expiry beside a cache that overflows.
+//! `eviction = volatile`, the policy of a new mesh: a queue and keys without an expiry beside a cache that overflows.
 
 use crate::support::{
     mesh::{Mesh, Plan},
-    regions::{expect, finalize, plan, redis},
+    regions::{expect, operate, plan, redis},
     resp::Client,
-    wait::{LIMIT, wait_for},
+    wait::{LIMIT, wait_for, wait_until},
 };
 use serde_json::Value;
 
@@ -92,8 +92,6 @@ fn mesh_plan() -> Plan {
 #[ignore = "slow: bash .ci/run slow-tests"]
 fn a_queue_in_memory_survives_a_cache_and_a_restart() {
     let mesh = Mesh::start(mesh_plan());
-    finalize(&mesh);
-    mesh.admin(&["namespace", "set", "default", "--eviction", "volatile"]).done();
     queue_survives_a_cache(mesh, "default", 0);
 }
 
@@ -102,22 +100,96 @@ fn a_queue_in_memory_survives_a_cache_and_a_restart() {
 fn a_queue_on_disk_survives_a_cache_and_a_restart() {
     let tables = "[[namespace]]\nname = \"db1\"\nack = \"log\"\neviction = \"volatile\"\n";
     let mesh = Mesh::start(Plan { kept: true, tables, ..mesh_plan() });
-    finalize(&mesh);
     queue_survives_a_cache(mesh, "db1", 1);
 }
 
 #[test]
 fn writes_fail_when_only_keys_without_an_expiry_are_left() {
     let mesh = Mesh::start(Plan { nodes: 1, ..mesh_plan() });
-    finalize(&mesh);
-    mesh.admin(&["namespace", "set", "default", "--eviction", "volatile"]).done();
     assert_eq!(mesh.admin(&["namespace", "show", "default", "-o", "json"]).done().json()["eviction"], "volatile");
     let mut clients = [redis(&mesh, 0)];
     clients[0].ask_until("INFO memory", "maxmemory_policy:volatile-lfu");
     flood(&mut clients, "cache");
     let ([mut client], value) = (clients, "k".repeat(20_000));
     let mut replies = (0..1_000).map(|number| (number, client.ask(&format!("SET kept:{number} {value}"))));
-    let (kept, _) = replies.find(|(_, reply)| reply.starts_with("-OOM")).expect("the memory is limited");
+    let (kept, refusal) = replies.find(|(_, reply)| reply.starts_with("-OOM")).expect("the memory is limited");
     assert!(kept > 400, "the cache has made room for only {kept} keys");
     (0..kept).for_each(|number| expect(&mut client, &format!("STRLEN kept:{number}"), ":20000"));
+
+    assert!(refusal.ends_with("`meshwork namespace set default --eviction on`"), "{refusal}");
+    operate(&mesh, "namespace set default --eviction on").done();
+    (kept..2 * kept).for_each(|number| expect(&mut client, &format!("SET kept:{number} {value}"), "+OK"));
+    let change = || operate(&mesh, "namespace set default --eviction volatile --dry-run");
+    wait_until("the refusal of a namespace that has evicted", || change().code() != 0);
+    operate(&mesh, "namespace set default --eviction none").ended(5).says(&["meshwork namespace flush default"]);
+    operate(&mesh, "namespace flush default --yes").done();
+    wait_until("the change of a flushed namespace", || change().code() == 0);
+}
+
+#[test]
+fn databases_and_new_namespaces_take_the_policy_of_their_mesh() {
+    let tables = "[[namespace]]\nname = \"listed\"\n";
+    for (sets, policy) in [(vec![], "volatile"), (vec!["cluster.default_eviction=on"], "on")] {
+        let sets = [mesh_plan().sets, sets].concat();
+        let mesh = Mesh::start(Plan { nodes: 1, sets, tables, ..mesh_plan() });
+        let policy_of =
+            |name| operate(&mesh, &format!("namespace show {name} -o json")).done().json()["eviction"].take();
+        expect(&mut redis(&mesh, 0), "SELECT 3", "+OK");
+        operate(&mesh, "namespace create made").done();
+        operate(&mesh, "namespace create pages --send invalidations").done();
+        wait_until("the table", || operate(&mesh, "namespace show listed").code() == 0);
+        assert_eq!(
+            ["default", "db3", "listed", "made", "pages"].map(policy_of),
+            [policy, policy, policy, policy, "on"]
+        );
+        operate(&mesh, "namespace set default --eviction none").done();
+        operate(&mesh, "namespace create made").done();
+        assert_eq!(policy_of("made"), policy, "a repeated creation changes nothing");
+    }
+}
+
+#[test]
+fn a_list_that_outgrows_its_shard_is_refused_and_keeps_its_elements() {
+    for policy in ["cluster.default_eviction=volatile", "cluster.default_eviction=on"] {
+        let sets = [mesh_plan().sets, vec![policy]].concat();
+        let mesh = Mesh::start(Plan { nodes: 3, sets, ..mesh_plan() });
+        let (mut client, push) = (redis(&mesh, 0), format!("RPUSH jobs {}", "j".repeat(200_000)));
+        expect(&mut client, "SET ready 1", "+OK");
+        let replies: Vec<String> = (0..80).map(|_| client.ask(&push)).collect();
+        let count = |start: &str| replies.iter().filter(|reply| reply.starts_with(start)).count();
+        assert!(count(":") > 30 && count("-OOM") > 0, "{policy}: {replies:?}");
+        let length: usize = client.ask_until("LLEN jobs", ":")[1..].parse().unwrap();
+        assert!((count(":")..=count(":") + count("-UNKNOWN")).contains(&length), "{policy}: {length}, {replies:?}");
+    }
+}
+
+#[test]
+fn a_benchmark_that_exceeds_the_memory_leaves_room_for_other_keys() {
+    let mesh = Mesh::start(Plan { nodes: 1, ..mesh_plan() });
+    operate(&mesh, "bench --keys 2000 --value-size 20000 --seconds 1").done();
+    expect(&mut redis(&mesh, 0), &format!("SET kept {}", "k".repeat(20_000)), "+OK");
+}
+
+/// Each hash leaves a tombstone when it is evicted. Together they are twice as large as the memory.
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn a_cache_takes_writes_while_a_node_is_down_and_that_node_returns() {
+    let mut mesh = Mesh::start(Plan { nodes: 3, kept: true, ..mesh_plan() });
+    let mut client = redis(&mesh, 0);
+    write_kept(&mut client, "before");
+    mesh.kill(2);
+    mesh.see_down(2);
+    let (padding, begun) = ("p".repeat(900), std::time::Instant::now());
+    for batch in 0..640 {
+        let keys = (0..50).map(|number| format!("{padding}:{batch}:{number}"));
+        let lines = Vec::from_iter(keys.flat_map(|key| [format!("HSET {key} field 1"), format!("EXPIRE {key} 3600")]));
+        let replies = client.try_pipeline(&Vec::from_iter(lines.iter().map(String::as_str))).unwrap();
+        assert_eq!(replies.iter().find(|reply| reply.contains("OOM")), None, "batch {batch}");
+        // A removal takes some seconds, which a node of a usual size has at any rate of writes.
+        wait_until("the next batch", || begun.elapsed().as_millis() >= 80 * batch);
+    }
+    mesh.revive(2);
+    for number in 0..KEYS {
+        wait_for_copies(&mesh, "default", &format!("before:{number}"));
+    }
 }

@@ -61,7 +61,7 @@ fn value(number: usize) -> String {
 fn write(client: &mut Client, numbers: impl IntoIterator<Item = usize>) {
     for number in numbers {
         wait_for(LIMIT, "a write", || {
-            client.send(&[b"SET", key(number).as_bytes(), value(number).as_bytes()]);
+            client.send(&[b"SET", key(number).as_bytes(), value(number).as_bytes(), b"EX", b"86400"]);
             let answer = client.read();
             if answer == "+OK" { Ok(()) } else { Err(answer) }
         });
@@ -106,8 +106,9 @@ fn cold_values_can_be_edited(mesh: &Mesh, client: &mut Client, count: usize) {
     let [string, hash] = wait_for(3 * LIMIT, "both values to be cold", || {
         let pairs: Vec<_> = numbers.by_ref().take(4).map(|it| [format!("string-{it}"), format!("hash-{it}")]).collect();
         for [string, hash] in &pairs {
-            client.ask_until(&format!("SET {string} {text}"), "+OK");
+            client.ask_until(&format!("SET {string} {text} EX 86400"), "+OK");
             client.ask_until(&format!("HSET {hash} a {text} b 1"), ":");
+            client.ask_until(&format!("EXPIRE {hash} 86400"), ":1");
         }
         fill(client, count);
         let mut explained = String::new();

@@ -41,7 +41,7 @@ fn evicted_small_values_are_reported() {
     let mesh = Mesh::start(plan(1));
     let (mut client, value) = (connect(&mesh.nodes[0]), "v".repeat(500));
     for batch in 0..64 {
-        let sets: Vec<String> = (0..500).map(|number| format!("SET {batch}-{number} {value}")).collect();
+        let sets: Vec<String> = (0..500).map(|number| format!("SET {batch}-{number} {value} EX 86400")).collect();
         client.try_pipeline(&sets.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
     }
     let advice = check_warns(&mesh, "evicts values under 512 bytes");

@@ -44,8 +44,8 @@ pub(super) const EVENTS: &[Event] = &[
     Event { needs_nodes: 3, adds_nodes: -1, ..Event::new("leave", leave) },
     Event { erases_all: true, ..Event::new("flush", flush_and_fill) },
     Event::new("import", import::import),
-    Event { fits: |setup| !setup.is_volatile, ..Event::new("link", regions::link) },
-    Event { fits: |setup| !setup.is_volatile, ..Event::new("unlink and relink", regions::unlink_and_relink) },
+    Event::new("link", regions::link),
+    Event::new("unlink and relink", regions::unlink_and_relink),
 ];
 
 /// Restores a backup over later edits, or into the flushed namespace.
