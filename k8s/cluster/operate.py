@@ -46,7 +46,7 @@ def tour(mesh: Mesh) -> None:
 
 
 def backup(mesh: Mesh) -> None:
-    """`k8s/admin backup` and `restore` through standard output and input, plain and encrypted."""
+    """`k8s/admin backup` and `restore` of the whole mesh, through standard output and input."""
     mesh.deploy("install", {"replicas": 1})
     redis = Redis.of(mesh)
     # Far more than a pipe or a WebSocket frame holds.
@@ -55,16 +55,17 @@ def backup(mesh: Mesh) -> None:
         redis.call("SET", key, value)
     mesh.local("meshwork", "key", "add", "keys")
     mesh.create_secret("meshwork-backup", "keys")
-    for keys in ("", "meshwork-backup"):
-        file = mesh.script("admin", "backup", "default", "-", BACKUP_KEYS=keys)
-        redis.call("DEL", *entries)
-        with must_fail("damaged|cut off|truncated|incomplete"):
-            mesh.script("admin", "restore", "-", stdin=file[:len(file) // 2], BACKUP_KEYS=keys)
-        if keys:
-            with must_fail("encrypted"):
-                mesh.script("admin", "restore", "-", stdin=file)
-        mesh.script("admin", "restore", "-", "--dry-run", stdin=file, BACKUP_KEYS=keys)
-        expect(redis.missing(entries), list(entries), "missing keys before the restore")
-        mesh.script("admin", "restore", "-", stdin=file, BACKUP_KEYS=keys)
-        expect(redis.missing(entries), [], "missing keys after the restore")
-        mesh.say(f"{len(entries)} keys restored from {len(file)} {'encrypted' if keys else 'plain'} bytes")
+    with must_fail("BACKUP_KEYS"):
+        mesh.script("admin", "backup", "-")
+    keys = "meshwork-backup"
+    file = mesh.script("admin", "backup", "-", BACKUP_KEYS=keys)
+    redis.call("DEL", *entries)
+    with must_fail("damaged|cut off|truncated|incomplete"):
+        mesh.script("admin", "restore", "-", stdin=file[:len(file) // 2], BACKUP_KEYS=keys)
+    with must_fail("encrypted"):
+        mesh.script("admin", "restore", "-", stdin=file)
+    mesh.script("admin", "restore", "-", "--dry-run", stdin=file, BACKUP_KEYS=keys)
+    expect(redis.missing(entries), list(entries), "missing keys before the restore")
+    mesh.script("admin", "restore", "-", stdin=file, BACKUP_KEYS=keys)
+    expect(redis.missing(entries), [], "missing keys after the restore")
+    mesh.say(f"{len(entries)} keys restored from {len(file)} encrypted bytes")

@@ -3,14 +3,14 @@
 //! A marker key exists from before the first mutation until after the last one. So a run that keeps existing keys still
 //! replaces the incomplete collection of an interrupted run.
 
-use crate::bulk_write::{Outcome, Target};
+use crate::bulk_write::{Expiry, Outcome, Target};
 use meshwork_admin::backup::incomplete_marker;
 use meshwork_client::{Error, ErrorKind};
 use meshwork_core::time::Wall;
 use meshwork_core::value::{
     End, Field, FieldChange, Kind, ListChange, Mutation, MutationOp, MutationResult, PutCondition, Query, StreamChange,
 };
-use std::time::{Duration, Instant};
+use meshwork_core::wire::client::Ttl;
 
 /// The limits of one mutation, so that it does not block a shard.
 const PART_ELEMENTS: usize = 1_000;
@@ -22,7 +22,9 @@ const ELEMENT_BYTES: usize = 16;
 pub(crate) struct Filling<'t> {
     target: &'t Target,
     key: Vec<u8>,
-    expires: Option<Instant>,
+    expires: Expiry,
+    /// The size of the longest element that is known, written or not.
+    longest: usize,
     /// Whether the marker was set.
     is_marked: bool,
     /// Whether the key may have elements of this run, or of an interrupted one.
@@ -80,11 +82,12 @@ pub(crate) fn length_of(result: &MutationResult) -> u64 {
 }
 
 impl<'t> Filling<'t> {
-    pub(crate) fn new(target: &'t Target, key: &[u8], expires: Option<Instant>) -> Self {
+    pub(crate) fn new(target: &'t Target, key: &[u8], expires: impl Into<Expiry>) -> Self {
         Self {
             target,
             key: key.to_vec(),
-            expires,
+            expires: expires.into(),
+            longest: 0,
             is_marked: false,
             is_ours: false,
             length: 0,
@@ -93,6 +96,11 @@ impl<'t> Filling<'t> {
             is_uncertain: false,
             end: None,
         }
+    }
+
+    /// Announces an element of this size. If it is too long, the write fails before it deletes the old collection.
+    pub(crate) fn announce(&mut self, element_bytes: usize) {
+        self.longest = self.longest.max(element_bytes);
     }
 
     /// Whether further elements would be ignored.
@@ -114,6 +122,7 @@ impl<'t> Filling<'t> {
     pub(crate) async fn add(&mut self, kind: Kind, mut elements: Vec<Field<'_>>) {
         let now = Wall(0) + self.target.namespace.now();
         elements.retain(|it| it.expires_at.is_none_or(|at| at > now));
+        elements.iter().for_each(|it| self.announce(it.name.len() + it.value.len()));
         for part in parts(self.target, &elements) {
             if self.end.is_some() {
                 return;
@@ -145,10 +154,8 @@ impl<'t> Filling<'t> {
 
     /// One attempt to write a part. Returns the outcome if no further part is needed.
     async fn write(&mut self, kind: Kind, part: &[Field<'_>], is_repeated: bool) -> Result<Option<Outcome>, Error> {
-        let (target, ttl) = (self.target, self.target.ttl(self.expires));
-        if ttl == Some(Duration::ZERO) {
-            return Ok(Some(Outcome::Gone));
-        }
+        let target = self.target;
+        let Some(ttl) = target.wire_ttl(self.expires) else { return Ok(Some(Outcome::Gone)) };
         if self.length == 0 && !self.is_ours && self.is_kept().await? {
             return Ok(Some(Outcome::Kept));
         }
@@ -158,7 +165,7 @@ impl<'t> Filling<'t> {
             let hint = "turn on large collections with `meshwork upgrade finalize`";
             return Err(Error::new(ErrorKind::TooLarge, text).with_hint(hint));
         }
-        if part.iter().any(|it| it.name.len() + it.value.len() > most) {
+        if self.longest > most {
             let text = format!("an element is longer than the {most} bytes that its namespace allows (value_max)");
             return Err(Error::new(ErrorKind::TooLarge, text).with_hint("raise it with `meshwork namespace set`"));
         }
@@ -172,13 +179,13 @@ impl<'t> Filling<'t> {
         } else if !self.all_expire && self.count(kind).await? == 0 {
             // The key was deleted or evicted. The remaining parts would create an incomplete collection.
             self.is_ours = false;
-            self.has_vanished = target.ttl(self.expires) != Some(Duration::ZERO);
+            self.has_vanished = target.wire_ttl(self.expires).is_some();
             return Ok(Some(Outcome::Gone));
         } else if kind == Kind::List {
             self.is_uncertain |= is_repeated;
             length = self.push(&edit, ttl, length, is_repeated).await?;
         } else {
-            target.edit(&self.key, &edit, ttl).await?;
+            target.edit_until(&self.key, &edit, ttl).await?;
         }
         self.length = length;
         self.all_expire &= part.iter().all(|it| it.expires_at.is_some());
@@ -203,17 +210,16 @@ impl<'t> Filling<'t> {
     }
 
     /// Writes the marker and the first part. Returns `false` if a client has created the key, and it must stay.
-    async fn create(&mut self, mut edit: Mutation<'_>, ttl: Option<Duration>) -> Result<bool, Error> {
+    async fn create(&mut self, mut edit: Mutation<'_>, ttl: Ttl) -> Result<bool, Error> {
         let (target @ Target { namespace, keep, .. }, name) = (self.target, incomplete_marker(&self.key));
-        let marker = namespace.set(&name, "");
-        let marker = if let Some(ttl) = ttl { marker.ttl(ttl) } else { marker.no_expiry() };
+        let marker = namespace.set(&name, "").with_ttl(ttl);
         self.is_marked = true;
         target.send(name.as_bytes(), marker, |_| true).await?;
         if self.is_ours || !keep {
             target.delete(&self.key).await?;
         }
         edit.change = MutationOp::IfVersion { version: None, change: Box::new(edit.change) };
-        let created = target.edit(&self.key, &edit, ttl).await;
+        let created = target.edit_until(&self.key, &edit, ttl).await;
         let is_taken = matches!(created, Ok(MutationResult::OtherVersion));
         if is_taken && (self.is_ours || !keep) {
             return Err(Error::new(ErrorKind::Conflict, "another client changed the key at the same time"));
@@ -223,19 +229,13 @@ impl<'t> Filling<'t> {
     }
 
     /// Appends to a list, and returns its length. A push is not idempotent, so a retry checks the length first.
-    async fn push(
-        &self,
-        edit: &Mutation<'_>,
-        ttl: Option<Duration>,
-        expected: u64,
-        is_repeated: bool,
-    ) -> Result<u64, Error> {
+    async fn push(&self, edit: &Mutation<'_>, ttl: Ttl, expected: u64, is_repeated: bool) -> Result<u64, Error> {
         let mut length = self.length;
         if is_repeated {
             length = self.count(Kind::List).await?;
         }
         if length == self.length {
-            length = length_of(&self.target.edit(&self.key, edit, ttl).await?);
+            length = length_of(&self.target.edit_until(&self.key, edit, ttl).await?);
         }
         if self.is_uncertain && length != expected {
             let text = "a list has an unexpected length after a retried write";

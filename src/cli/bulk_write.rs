@@ -2,7 +2,7 @@
 //!
 //! An existing collection with different contents is deleted first, because the mesh would merge the two. An identical
 //! collection is not rewritten, so a second run does not disturb readers. `bulk_parts` writes collections
-//! that exceed `value_max`.
+//! that exceed `value_max`. A write carries its expiry as a point in time, so its own duration does not delay that.
 
 use crate::own_writes::OwnWrites;
 use meshwork_client::{Entry, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
@@ -21,6 +21,24 @@ const ATTEMPTS: u32 = 8;
 /// The same while the memory is full, about 8 s. A node with a tier has room again when its disk has caught up.
 const FULL_ATTEMPTS: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(250);
+/// A node rejects an expiry beyond `ttl_max` by its own clock. An expiry this close to that limit is sent as a TTL.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+
+/// When a key expires.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Expiry {
+    Never,
+    /// By the clock of this machine.
+    Local(Instant),
+    /// By the clock of the mesh.
+    Mesh(Wall),
+}
+
+impl From<Option<Instant>> for Expiry {
+    fn from(at: Option<Instant>) -> Self {
+        at.map_or(Self::Never, Self::Local)
+    }
+}
 
 /// The result of writing one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,11 +178,11 @@ impl Target {
 
     /// Sets or removes the expiry of a key. Returns whether the key exists.
     pub(crate) async fn touch(&self, key: &[u8], ttl: Option<Duration>) -> Result<bool, Error> {
-        let touch = match ttl {
-            Some(ttl) => self.namespace.touch(key, ttl),
-            None => self.namespace.touch_with_ttl(key, Ttl::Never),
-        };
-        self.send(key, touch, |exists| *exists).await
+        self.touch_until(key, self.after(ttl)).await
+    }
+
+    async fn touch_until(&self, key: &[u8], ttl: Ttl) -> Result<bool, Error> {
+        self.send(key, self.namespace.touch_with_ttl(key, ttl), |exists| *exists).await
     }
 
     /// Applies all turns of a mutation, and returns the result of the first. A new value expires after `ttl`.
@@ -174,6 +192,11 @@ impl Target {
         edit: &Mutation<'_>,
         ttl: Option<Duration>,
     ) -> Result<MutationResult, Error> {
+        self.edit_until(key, edit, self.after(ttl)).await
+    }
+
+    /// As `edit`, with the result of `wire_ttl`.
+    pub(crate) async fn edit_until(&self, key: &[u8], edit: &Mutation<'_>, ttl: Ttl) -> Result<MutationResult, Error> {
         let (result, mut rest) = self.edit_once(key, edit, ttl).await?.split();
         while let Some(bytes) = rest {
             let malformed = || Error::new(ErrorKind::Unsupported, "the rest of a long mutation is malformed");
@@ -182,14 +205,36 @@ impl Target {
         Ok(result)
     }
 
-    async fn edit_once(&self, key: &[u8], edit: &Mutation<'_>, ttl: Option<Duration>) -> Result<MutationResult, Error> {
-        let write = async { self.namespace.edit_new(key, edit, ttl).await.map(|(result, _)| result) };
+    async fn edit_once(&self, key: &[u8], edit: &Mutation<'_>, ttl: Ttl) -> Result<MutationResult, Error> {
+        let write = async { self.namespace.edit_with_ttl(key, edit, ttl).await.map(|(result, _)| result) };
         self.send(key, write, |result| !NoOpAnswers::of(edit).contains(result)).await
     }
 
     /// The TTL of a key that is written now; zero if it has expired.
     pub(crate) fn ttl(&self, expires: Option<Instant>) -> Option<Duration> {
         expires.map(|at| at.saturating_duration_since(Instant::now())).into_iter().chain(self.ttl_max).min()
+    }
+
+    /// The expiry for a write that is sent now, at most `ttl_max`; `None` if the key has expired.
+    pub(crate) fn wire_ttl(&self, expires: Expiry) -> Option<Ttl> {
+        let millis = |ttl: Duration| Ttl::Millis(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
+        let at = match expires {
+            Expiry::Never => return Some(self.ttl_max.map_or(Ttl::Never, millis)),
+            Expiry::Local(at) => self.wall(at),
+            Expiry::Mesh(at) => at,
+        };
+        let left = Duration::from_millis(at.0).saturating_sub(self.namespace.now());
+        match self.ttl_max {
+            _ if left.is_zero() => None,
+            Some(most) if left + CLOCK_TOLERANCE > most => Some(millis(left.min(most))),
+            _ => Some(Ttl::At(at)),
+        }
+    }
+
+    /// As `wire_ttl`, for a key that expires after `ttl`.
+    fn after(&self, ttl: Option<Duration>) -> Ttl {
+        let expires = ttl.map_or(Expiry::Never, |ttl| Expiry::Mesh(Wall(0) + self.namespace.now().saturating_add(ttl)));
+        self.wire_ttl(expires).unwrap_or(Ttl::Millis(1))
     }
 
     /// Limits the time in which retries start. With the batch profile, a single attempt may take 30 s.
@@ -203,12 +248,15 @@ impl Target {
         &self,
         key: &[u8],
         value: &Value<'_>,
-        expires: Option<Instant>,
+        expires: impl Into<Expiry>,
     ) -> Result<Outcome, Error> {
-        self.retried(async |is_repeated| match (self.ttl(expires), value) {
-            (Some(Duration::ZERO), _) => Ok(Outcome::Gone),
-            (ttl, Value::Text(text)) => self.text(key, text, ttl).await,
-            (ttl, Value::Collection { edit, is_same }) => self.collection(key, edit, is_same, ttl, is_repeated).await,
+        let expires = expires.into();
+        self.retried(async |is_repeated| match (self.wire_ttl(expires), value) {
+            (None, _) => Ok(Outcome::Gone),
+            (Some(ttl), Value::Text(text)) => self.text(key, text, ttl).await,
+            (Some(ttl), Value::Collection { edit, is_same }) => {
+                self.collection(key, edit, is_same, ttl, is_repeated).await
+            }
         })
         .await
     }
@@ -218,7 +266,7 @@ impl Target {
         &self,
         key: &[u8],
         mut fields: Vec<Field<'_>>,
-        expires: Option<Instant>,
+        expires: impl Into<Expiry>,
     ) -> Result<Outcome, Error> {
         let now = Wall(0) + self.namespace.now();
         fields.retain(|field| field.expires_at.is_none_or(|at| at > now));
@@ -234,13 +282,12 @@ impl Target {
         Wall(0) + at.checked_duration_since(Instant::now()).map_or(Duration::ZERO, |left| self.namespace.now() + left)
     }
 
-    async fn text(&self, key: &[u8], value: &[u8], ttl: Option<Duration>) -> Result<Outcome, Error> {
+    async fn text(&self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<Outcome, Error> {
         if self.dry_run {
             let is_kept = self.keep && self.namespace.get_entry(key).await?.is_some();
             return Ok(if is_kept { Outcome::Kept } else { Outcome::Copied });
         }
-        let set = self.namespace.set(key, value);
-        let mut set = if let Some(ttl) = ttl { set.ttl(ttl) } else { set.no_expiry() };
+        let mut set = self.namespace.set(key, value).with_ttl(ttl);
         if self.keep {
             set = set.if_absent();
         }
@@ -252,7 +299,7 @@ impl Target {
         key: &[u8],
         edit: &Mutation<'_>,
         is_same: &dyn Fn(&Entry) -> bool,
-        ttl: Option<Duration>,
+        ttl: Ttl,
         is_repeated: bool,
     ) -> Result<Outcome, Error> {
         let there = if self.dry_run && !self.keep { None } else { self.namespace.get_entry(key).await? };
@@ -272,18 +319,18 @@ impl Target {
         if self.keep {
             // A client may have created the key since the read, so the owner checks and writes atomically.
             let change = MutationOp::IfVersion { version: None, change: Box::new(edit.change.clone()) };
-            let answer = self.edit(key, &Mutation { kind: edit.kind, change }, ttl).await?;
+            let answer = self.edit_until(key, &Mutation { kind: edit.kind, change }, ttl).await?;
             return Ok(if answer == MutationResult::OtherVersion { Outcome::Kept } else { Outcome::Copied });
         }
         // A read does not show the expiries of fields, which may differ.
         match (there.as_ref().filter(|entry| !hides_expiries(&entry.value) && is_same(entry)), ttl) {
-            (Some(_), Some(ttl)) => {
-                if !self.touch(key, Some(ttl)).await? {
+            (Some(_), ttl) if ttl != Ttl::Never => {
+                if !self.touch_until(key, ttl).await? {
                     // The next attempt writes the key.
                     return Err(Error::new(ErrorKind::Conflict, "the key expired or was deleted during its copy"));
                 }
             }
-            (Some(same), None) if same.expires_at.is_some() => {
+            (Some(same), _) if same.expires_at.is_some() => {
                 // Only a write removes an expiry. This write replaces the value atomically, so readers always find it.
                 let set = self.namespace.set(key, &same.value).no_expiry().if_version(same.version);
                 if !self.send(key, set, |it| it.applied).await?.applied {
@@ -291,7 +338,7 @@ impl Target {
                     return Err(Error::new(ErrorKind::Conflict, "another client changed the key at the same time"));
                 }
             }
-            (Some(_), None) => {}
+            (Some(_), _) => {}
             (None, _) => {
                 // An earlier attempt may have written the key although the read misses it. Without the delete, a list
                 // would get its elements twice.
@@ -300,7 +347,7 @@ impl Target {
                 }
                 // The expiry is set in the same write; otherwise an interrupted run could leave a key that never
                 // expires.
-                self.edit(key, edit, ttl).await?;
+                self.edit_until(key, edit, ttl).await?;
             }
         }
         Ok(Outcome::Copied)
@@ -354,7 +401,7 @@ mod tests {
         mesh.faults().connect().lists("copy").push_back(KEY, ["ours"]).await.unwrap();
         let target = Target { namespace, ..target(&mesh, false) };
         let Value::Collection { edit, is_same } = list() else { unreachable!("it is a list") };
-        target.collection(KEY.as_bytes(), &edit, is_same, None, true).await.unwrap();
+        target.collection(KEY.as_bytes(), &edit, is_same, Ttl::Never, true).await.unwrap();
         assert_eq!(mesh.lists("copy").range(KEY, 0, -1).await.unwrap(), ["ours"]);
     }
 

@@ -154,6 +154,8 @@ pub use meshwork_core::wire::inspect::ReplicaStanding as Standing;
 #[doc(hidden)]
 pub use api::permissions::Permissions;
 #[doc(hidden)]
+pub use api::scan::{ListedEntry, ScanPage};
+#[doc(hidden)]
 pub use api::transaction::{LogHolder, TransactionHost};
 #[doc(hidden)]
 pub use collections::snapshot::Snapshot;

@@ -31,7 +31,7 @@ pub(crate) enum Intent<'a> {
     /// Describes this replica's copy.
     Inspect,
     /// Lists this replica's keys.
-    List { from: KeyHash, most: u32 },
+    List { from: KeyHash, most: u32, value_bytes: u32 },
 }
 
 /// The change of an `Intent::Replace`.
@@ -59,7 +59,7 @@ impl<'a> Intent<'a> {
             Op::Transact { step } => Self::Step(step, Step::decode(step)),
             Op::Vote { layout, digest } => Self::Vote { layout, digest },
             Op::Inspect => Self::Inspect,
-            Op::List { from, most } => Self::List { from, most },
+            Op::List { from, most, value_bytes } => Self::List { from, most, value_bytes },
         }
     }
 

@@ -29,7 +29,8 @@ mod spare;
 #[doc(hidden)]
 pub use resp::glob::matches as glob_matches;
 #[doc(hidden)]
-pub use scripting::functions::{export_libraries, import_libraries};
+pub use scripting::functions::{export_libraries, import_libraries, libraries_in_entry};
+pub use scripting::stores::is_script_store;
 pub use server::auth::Access;
 #[doc(hidden)]
 pub use server::offline::{OfflineConnection, OfflinePort};

@@ -6,17 +6,21 @@
 //! A key that was listed and then reads as missing is left out only if a second listing lacks it too. A node may miss
 //! a key that another owner has, and nodes of 0.1.2 miss a cold value that they do not load in time.
 //!
-//! Values are read in batches, whose replies queue up on a slow link. So the first batch is small, and the batch size
-//! then adapts to the speed of the links.
+//! Small values come with the listing of their keys. The others are read in batches. The replies of both queue up on a
+//! slow link, so the first page and batch are small, and their sizes then adapt to the speed of the links.
+//!
+//! `mesh_state` has the tokens and the map of databases, for a backup of the whole mesh.
+
+pub mod mesh_state;
 
 pub use meshwork_transport::backup::{encrypted, format};
 
 use crate::manage::namespaces;
 use crate::value_json::large_kind;
-use crate::{Error, rpc};
+use crate::{Error, members, rpc};
 use format::{Content, Entry, Header};
 use meshwork_client::{
-    BatchAnswer, Bytes, Consistency, ErrorKind, Mesh, Mode, Namespace, Profile, Quorum, Scan, Snapshot,
+    BatchAnswer, Bytes, Consistency, ErrorKind, ListedEntry, Mesh, Mode, Namespace, Profile, Quorum, Scan, Snapshot,
 };
 use meshwork_core::value::field_expiry::{fields_of, hides_expiries};
 use meshwork_core::value::large::Page;
@@ -29,7 +33,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const BATCH_KEYS_MAX: usize = 512;
 /// The size limit of the first batch, if every value has the maximum size.
 const FIRST_BYTES: usize = 1 << 20;
-/// After a faster batch, the batch size doubles.
+/// The limits of the values that come with one page of keys. The slowest link carries the first in half a second.
+const PAGE_BYTES_MIN: usize = 64 << 10;
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// A slower page was probably fetched twice, after the timeout of a listing.
+const SLOW_PAGE: Duration = Duration::from_secs(1);
+/// After a faster batch or page, its size doubles.
 const QUICK: Duration = Duration::from_millis(500);
 /// After a slower batch, the batch size halves.
 const SLOW: Duration = Duration::from_secs(2);
@@ -117,6 +126,33 @@ impl Large {
     }
 }
 
+/// The header for a backup of a namespace that begins now.
+///
+/// # Errors
+/// There is no such namespace, or no node answered.
+pub async fn header_of(mesh: &Mesh, name: &str) -> Result<Header, Error> {
+    Ok(Header {
+        namespace: namespaces::one(mesh, name).await?,
+        cluster: rpc::status(mesh).await?.cluster,
+        created: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    })
+}
+
+/// Whether any live node encrypts its files. A plain backup then needs the operator's consent.
+///
+/// # Errors
+/// No node answered.
+pub async fn nodes_encrypt(mesh: &Mesh) -> Result<bool, Error> {
+    let status = rpc::status(mesh).await?;
+    if status.stats.encryption_keys > 0 {
+        return Ok(true);
+    }
+    let others = status.members.into_iter().filter(|it| it.health == "alive" && it.node != status.node);
+    let reports = members::ask(mesh, others.collect()).await;
+    Ok(reports.iter().any(|report| report.reported.as_ref().is_ok_and(|own| own.stats.encryption_keys > 0)))
+}
+
 /// Reads the entries of a namespace in batches.
 #[derive(Debug)]
 pub struct Source {
@@ -137,6 +173,9 @@ pub struct Source {
     /// The number of keys in the next batch.
     batch_size: usize,
     batch_size_max: usize,
+    /// The bytes of the values that may come with the next page.
+    page_bytes: usize,
+    page_bytes_max: usize,
     /// The namespace's `value_max`.
     longest: usize,
     profile: Profile,
@@ -150,13 +189,7 @@ impl Source {
     /// # Errors
     /// There is no such namespace, or no node answered.
     pub async fn open(mesh: &Mesh, name: &str, memory: usize) -> Result<Self, Error> {
-        let header = Header {
-            namespace: namespaces::one(mesh, name).await?,
-            cluster: rpc::status(mesh).await?.cluster,
-            created: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        };
-        Ok(Self::of(mesh, header, memory))
+        Ok(Self::of(mesh, header_of(mesh, name).await?, memory))
     }
 
     /// As `open`, for the namespace that the header names.
@@ -165,6 +198,7 @@ impl Source {
         let longest = usize::try_from(header.namespace.value_max).unwrap_or(usize::MAX).max(1);
         let batch_size_max = (memory / longest).clamp(1, BATCH_KEYS_MAX);
         let batch_size = (FIRST_BYTES / longest).clamp(1, batch_size_max);
+        let page_bytes_max = memory.min(PAGE_BYTES_MAX);
         let namespace = mesh.namespace(&header.namespace.name);
         let (keys, profile) = (namespace.scan(""), mesh.profile().clone());
         Self {
@@ -178,6 +212,8 @@ impl Source {
             large: Vec::new(),
             batch_size,
             batch_size_max,
+            page_bytes: PAGE_BYTES_MIN.min(page_bytes_max),
+            page_bytes_max,
             longest,
             profile,
             was_late: false,
@@ -212,9 +248,7 @@ impl Source {
             self.reread_listed().await?;
         }
         if self.unread.is_empty() {
-            (self.page_start, self.rereads_since) = (self.keys.position().unwrap_or_default(), None);
-            let Some(page) = self.keys.next_page().await? else { return Ok(None) };
-            self.unread = page;
+            return self.next_page().await;
         }
         let mut alone_since = None;
         loop {
@@ -255,6 +289,30 @@ impl Source {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Lists the next page. Returns the entries that came with their values, and queues the other keys.
+    async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, meshwork_client::Error> {
+        (self.page_start, self.rereads_since) = (self.keys.position().unwrap_or_default(), None);
+        let begun = Instant::now();
+        let Some(page) = self.keys.next_page_with_values(self.page_bytes).await? else { return Ok(None) };
+        let wanted = match begun.elapsed() {
+            took if took < QUICK => self.page_bytes * 2,
+            took if took >= SLOW_PAGE => self.page_bytes / 2,
+            _ => self.page_bytes,
+        };
+        self.page_bytes = wanted.max(PAGE_BYTES_MIN).min(self.page_bytes_max);
+        self.unread = page.keys;
+        let mut entries = Vec::with_capacity(page.entries.len());
+        for ListedEntry { key, value, expires_at, .. } in page.entries {
+            if hides_expiries(&value) {
+                self.unread.push(key);
+            } else {
+                let (key, expires_at) = (key.to_vec(), expires_at.map(|at| at.0));
+                entries.push(Entry { key, expires_at, content: Content::of(&value), continues: false });
+            }
+        }
+        Ok(Some(entries))
     }
 
     /// Lists the current page again, and queues those of its missed keys that still exist.

@@ -256,6 +256,7 @@ pub(super) const ROUTES: &[Route] = &[
     },
     Route {
         right: Some(Right::Data),
+        query: &[optional("plain", Boolean, "true: send the plain file although the nodes encrypt their files")],
         ..report("/v1/ns/{ns}/backup", "All entries, as the file that `meshwork restore` reads", None, || {
             get(streams::backup)
         })

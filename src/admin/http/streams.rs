@@ -7,8 +7,8 @@ use super::Api;
 use super::middleware::{self, STARTING_TIMEOUT};
 use super::params::{self, KeyPath};
 use super::problem::Problem;
-use crate::backup::Source;
 use crate::backup::format::Writer;
+use crate::backup::{Source, nodes_encrypt};
 use crate::value_json;
 use axum::{
     Extension,
@@ -52,9 +52,14 @@ fn acquire_slot(all: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Problem> {
 pub(super) async fn backup(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
+    uri: Uri,
     target: KeyPath,
 ) -> Result<Response, Problem> {
     let permit = acquire_slot(&api.0.backups)?;
+    if !params::flag(&uri, "plain")? && nodes_encrypt(&api.mesh()?).await? {
+        let what = "the nodes encrypt their files, and this backup would be plain text";
+        return Err(Problem::invalid(what, "run `meshwork backup` with --keys, or add ?plain=true"));
+    }
     let share = api.0.link.status().and_then(|it| usize::try_from(it.stats.memory_limit_bytes / READ_SHARE).ok());
     let memory = share.filter(|share| (1..READ_BYTES_MAX).contains(share)).unwrap_or(READ_BYTES_MAX);
     let source = Source::open(&api.mesh()?, &target.namespace, memory).await?;

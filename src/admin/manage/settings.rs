@@ -101,6 +101,12 @@ fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Er
     Ok(Prepared { before, after, effect, warnings })
 }
 
+/// Describes the effect of replacing all settings of a namespace. The fixed ones must be equal.
+#[must_use]
+pub fn prepare_replacement(before: Namespace, after: Namespace) -> Prepared {
+    Prepared { effect: effect(&before, &after), warnings: warnings(&before, &after), before, after }
+}
+
 fn effect(before: &Namespace, after: &Namespace) -> String {
     let changed = differences(before, after).into_iter();
     let changed: Vec<String> = changed.map(|(setting, values)| format!("{setting} changes {values}")).collect();

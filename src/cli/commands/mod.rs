@@ -95,7 +95,7 @@ pub(crate) enum Command {
     Import(import::ImportArgs),
     /// Copy the keys of the mesh into a running Redis
     Export(import::export::ExportArgs),
-    /// Write all entries of a namespace to a file, without downtime
+    /// Write the whole mesh, or one namespace, to a file without downtime
     Backup(backup::BackupArgs),
     /// Load a backup into the mesh; existing keys are kept by default
     Restore(backup::RestoreArgs),

@@ -3,6 +3,9 @@
 //! Keys are listed in hash order, so any client can resume a scan from its position. All owners of a partition are
 //! asked, and the newest version of each key decides. So a scan reflects every write and delete that a majority of the
 //! owners acknowledged. Partitions are scanned in parallel, and the parallelism grows while pages stay small.
+//!
+//! For a backup, one owner also sends small values. Such a value counts only if every owner that answers lists its
+//! version, and those owners are a majority. A quorum read would then return the same value.
 
 use crate::api::batch::Join;
 use crate::api::lease::{FOREVER, is_lease};
@@ -18,6 +21,7 @@ use crate::{BatchAnswer, Entry, Error, ErrorKind, Namespace};
 use bytes::Bytes;
 use futures_core::Stream;
 use meshwork_core::id::{KeyHash, hash_of_slot, redis_slot};
+use meshwork_core::time::Wall;
 use meshwork_core::value::Version;
 use meshwork_core::wire::scan::Listing;
 use std::{
@@ -42,8 +46,41 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a scan retries if the profile has no deadline.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A page of keys, and the position of the next page.
-type Page = (Vec<Bytes>, Option<KeyHash>);
+/// A key that was listed with its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListedEntry {
+    /// The key.
+    pub key: Bytes,
+    /// The value, as a read returns it.
+    pub value: Bytes,
+    /// When it expires.
+    pub expires_at: Option<Wall>,
+}
+
+/// A page of a scan.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ScanPage {
+    /// The keys that came without a value.
+    pub keys: Vec<Bytes>,
+    /// The others.
+    pub entries: Vec<ListedEntry>,
+}
+
+/// A page, and the position of the next one.
+type Page = (ScanPage, Option<KeyHash>);
+
+/// The size of a page.
+#[derive(Clone, Copy)]
+struct PageLimits {
+    /// Keys of one partition.
+    most: u32,
+    /// Partitions.
+    parallel: usize,
+    /// Bytes of all values.
+    value_bytes: usize,
+}
 
 /// The keys of a namespace that begin with a prefix, in no meaningful order. See [`Namespace::scan`].
 ///
@@ -55,6 +92,8 @@ pub struct Scan {
     prefix: Bytes,
     most: u32,
     parallel: usize,
+    /// Whether the previous page had fewer than `most` keys.
+    was_short: bool,
     /// The position of the next page, or `None` at the end.
     next: Option<KeyHash>,
     /// The keys that the caller has not taken yet. Their page starts at `began`.
@@ -85,6 +124,7 @@ impl Scan {
             prefix,
             most: KEYS,
             parallel: 1,
+            was_short: true,
             next: Some(start),
             found: VecDeque::new(),
             began: start,
@@ -140,6 +180,21 @@ impl Scan {
         Ok(Some(std::mem::take(&mut self.found).into()))
     }
 
+    /// As [`next_page`](Self::next_page), with small values up to `value_bytes` in total.
+    ///
+    /// # Errors
+    /// As [`next`](Self::next).
+    #[doc(hidden)]
+    pub async fn next_page_with_values(&mut self, value_bytes: usize) -> Result<Option<ScanPage>, Error> {
+        let mut entries = Vec::new();
+        if self.found.is_empty() {
+            self.fetching = None;
+            let Some(fetch) = self.begin(value_bytes) else { return Ok(None) };
+            entries = self.take(fetch.await?);
+        }
+        Ok(Some(ScanPage { keys: std::mem::take(&mut self.found).into(), entries }))
+    }
+
     /// The next keys with their entries, or `None` at the end. A page has up to 64 entries, and may be empty. A key
     /// that was deleted since it was listed is left out.
     ///
@@ -174,7 +229,7 @@ impl Scan {
 
     /// Fetches the next page.
     async fn fetch(&mut self) -> Result<(), Error> {
-        let fetched = match (self.fetching.take(), self.begin()) {
+        let fetched = match (self.fetching.take(), self.begin(0)) {
             // An earlier `poll_next` started this fetch.
             (Some(mut fetching), _) => poll_fn(|context| fetching.poll(context)).await?,
             (None, Some(fetch)) => fetch.await,
@@ -184,27 +239,33 @@ impl Scan {
         Ok(())
     }
 
-    fn begin(&self) -> Option<impl Future<Output = Result<Page, Error>> + Send + use<>> {
+    fn begin(&self, value_bytes: usize) -> Option<impl Future<Output = Result<Page, Error>> + Send + use<>> {
         let (namespace, prefix) = (self.namespace.clone(), self.prefix.clone());
-        Some(fetch(namespace, prefix, self.next?, self.most, self.parallel))
+        Some(fetch(namespace, prefix, self.next?, PageLimits { most: self.most, parallel: self.parallel, value_bytes }))
     }
 
-    fn take(&mut self, page: Page) {
-        let (keys, next) = page;
-        self.parallel = if keys.len() < self.most as usize { (self.parallel * 4).min(PARALLEL_MAX) } else { 1 };
+    /// Keeps the keys of a page, and returns its entries.
+    fn take(&mut self, page: Page) -> Vec<ListedEntry> {
+        let (ScanPage { keys, mut entries }, next) = page;
+        let is_short = keys.len() + entries.len() < self.most as usize;
+        // The last page of a large partition is short, too. Parallel requests after it would be discarded.
+        self.parallel = if is_short && self.was_short { (self.parallel * 4).min(PARALLEL_MAX) } else { 1 };
+        self.was_short = is_short;
         self.began = self.next.unwrap_or(self.began);
         self.next = next;
         self.found = keys.into_iter().filter(|key| !is_lease(key)).collect();
+        entries.retain(|entry| !is_lease(&entry.key));
+        entries
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
         while self.found.is_empty() {
             self.namespace.shared.keep_running();
             let begun = self.fetching.take();
-            let begin = || Some(Task::start(&self.namespace.shared, self.begin()?));
+            let begin = || Some(Task::start(&self.namespace.shared, self.begin(0)?));
             let Some(mut fetching) = begun.or_else(begin) else { break };
             match fetching.poll(context) {
-                Poll::Ready(fetched) => self.take(fetched??),
+                Poll::Ready(fetched) => drop(self.take(fetched??)),
                 Poll::Pending => {
                     self.fetching = Some(fetching);
                     return Poll::Pending;
@@ -230,35 +291,40 @@ impl Stream for Scan {
 }
 
 /// Lists the keys from `from` on, and tries again while too few owners answer.
-async fn fetch(namespace: Namespace, prefix: Bytes, from: KeyHash, most: u32, parallel: usize) -> Result<Page, Error> {
+async fn fetch(namespace: Namespace, prefix: Bytes, from: KeyHash, mut limits: PageLimits) -> Result<Page, Error> {
     let end = retry_deadline(&namespace);
     loop {
-        match part(&namespace, &prefix, from, most, parallel).await {
+        match part(&namespace, &prefix, from, limits).await {
             Ok(part) => return Ok(part),
             Err(error) if Instant::now() >= end || !error.is_retryable() => {
                 return Err(error.about(&namespace.name, None));
             }
             Err(_) => namespace.shared.pause(RETRY_DELAY).await,
         }
+        // The values may have been too much for a slow link.
+        limits.value_bytes = 0;
     }
 }
 
-async fn part(namespace: &Namespace, prefix: &Bytes, from: KeyHash, most: u32, parallel: usize) -> Result<Page, Error> {
-    let asked = partitions(namespace, from, parallel)?;
-    let calls = asked
-        .iter()
-        .flat_map(|(at, owners)| owners.iter().map(move |owner| ask(namespace, prefix.clone(), *at, most, owner)));
+async fn part(namespace: &Namespace, prefix: &Bytes, from: KeyHash, limits: PageLimits) -> Result<Page, Error> {
+    let asked = partitions(namespace, from, limits.parallel)?;
+    let share = u32::try_from(limits.value_bytes / asked.len()).unwrap_or(u32::MAX);
+    let calls = asked.iter().flat_map(|(at, owners)| {
+        let budgets = std::iter::once(share).chain(std::iter::repeat(0));
+        let calls = owners.iter().zip(budgets);
+        calls.map(move |(owner, value_bytes)| ask(namespace, prefix.clone(), *at, (limits.most, value_bytes), owner))
+    });
     let mut answers = Join::new(calls.collect()).await.into_iter();
-    let (mut keys, mut next) = (Vec::new(), Some(from));
+    let (mut page, mut next) = (ScanPage::default(), Some(from));
     for (at, owners) in &asked {
         let answers: Vec<_> = answers.by_ref().take(owners.len()).collect();
         // An earlier partition has more than one page, so this one is scanned again after it.
         if next != Some(*at) {
             break;
         }
-        next = merge(&answers, &mut keys)?.0.checked_add(1).map(KeyHash);
+        next = merge(&answers, &mut page)?.0.checked_add(1).map(KeyHash);
     }
-    Ok((keys, next))
+    Ok((page, next))
 }
 
 impl Namespace {
@@ -297,7 +363,7 @@ impl Namespace {
         while let Some(from) = next {
             let counted = async {
                 let asked = partitions(self, from, PARALLEL_MAX)?;
-                let first = asked.iter().map(|(at, owners)| ask(self, Bytes::new(), *at, 0, &owners[0]));
+                let first = asked.iter().map(|(at, owners)| ask(self, Bytes::new(), *at, (0, 0), &owners[0]));
                 let (mut sum, mut next) = (0, None);
                 for (answer, (at, owners)) in Join::new(first.collect()).await.into_iter().zip(&asked) {
                     let mut answer = answer;
@@ -305,7 +371,7 @@ impl Namespace {
                         if answer.as_ref().is_ok_and(|bytes| Listing::decode(bytes).is_ok_and(|part| part.owner)) {
                             break;
                         }
-                        answer = ask(self, Bytes::new(), *at, 0, owner).await;
+                        answer = ask(self, Bytes::new(), *at, (0, 0), owner).await;
                     }
                     let bytes = answer?;
                     let part = Listing::decode(&bytes).map_err(unexpected_reply)?;
@@ -371,11 +437,11 @@ fn ask<'a>(
     namespace: &'a Namespace,
     prefix: Bytes,
     from: KeyHash,
-    most: u32,
+    (most, value_bytes): (u32, u32),
     owner: &Arc<Connection>,
 ) -> OpFuture<'a, Bytes, NoValue, Bytes> {
-    let mut call =
-        Call::new(&namespace.shared, namespace.id, prefix, Payload::List { from, most }).over_link(owner.clone());
+    let payload = Payload::List { from, most, value_bytes };
+    let mut call = Call::new(&namespace.shared, namespace.id, prefix, payload).over_link(owner.clone());
     (call.deadline, call.always_queues) = (Some(Deadline::After(OWNER_TIMEOUT)), true);
     OpFuture { call, finish: decode::listing }
 }
@@ -384,11 +450,18 @@ fn unexpected_reply(error: meshwork_core::wire::DecodeError) -> Error {
     Error::new(ErrorKind::Unsupported, format!("a node's list of keys cannot be read: {error}"))
 }
 
-/// The newest version of each key, with the key's bytes if that version is a live value.
-type Newest<'a> = BTreeMap<(KeyHash, &'a [u8]), (Version, Option<Bytes>)>;
+/// The newest version of a key.
+#[derive(Default)]
+struct Newest {
+    version: Version,
+    /// The key's bytes, if that version is a live value.
+    key: Option<Bytes>,
+    /// The number of owners that list that version.
+    holders: usize,
+}
 
-/// Merges the owners' listings of one partition into `keys`. Returns the hash up to which all listings are complete.
-fn merge(answers: &[Result<Bytes, Error>], keys: &mut Vec<Bytes>) -> Result<KeyHash, Error> {
+/// Merges the owners' listings of one partition into `page`. Returns the hash up to which all listings are complete.
+fn merge(answers: &[Result<Bytes, Error>], page: &mut ScanPage) -> Result<KeyHash, Error> {
     let mut parts: Vec<(&Bytes, Listing<'_>)> = answers
         .iter()
         .flatten()
@@ -410,16 +483,28 @@ fn merge(answers: &[Result<Bytes, Error>], keys: &mut Vec<Bytes>) -> Result<KeyH
         return Err(refused.clone().filter(|error| !error.is_retryable()).unwrap_or_else(few));
     }
     let through = parts.iter().map(|(_, part)| part.through).min().expect("an owner answered");
-    let mut newest = Newest::new();
+    let mut newest = BTreeMap::<(KeyHash, &[u8]), Newest>::new();
     for (bytes, part) in &parts {
         for listed in part.keys.iter().take_while(|listed| listed.hash <= through) {
-            let held = newest.entry((listed.hash, listed.key)).or_insert((Version::ZERO, None));
-            if listed.version >= held.0 {
-                *held = (listed.version, listed.live.then(|| bytes.slice_ref(listed.key)));
+            let held = newest.entry((listed.hash, listed.key)).or_default();
+            if listed.version >= held.version {
+                let holders = if listed.version == held.version { held.holders + 1 } else { 1 };
+                let key = listed.live.then(|| bytes.slice_ref(listed.key));
+                *held = Newest { version: listed.version, key, holders };
             }
         }
     }
-    keys.extend(newest.into_values().filter_map(|(_, key)| key));
+    for (bytes, part) in &parts {
+        for inline in &part.inline {
+            let listed = &part.keys[inline.index];
+            let agreed = newest.get_mut(&(listed.hash, listed.key)).filter(|held| held.holders == owners);
+            if let Some(key) = agreed.and_then(|held| held.key.take()) {
+                let (value, expires_at) = (bytes.slice_ref(&inline.bytes), inline.expires_at);
+                page.entries.push(ListedEntry { key, value, expires_at });
+            }
+        }
+    }
+    page.keys.extend(newest.into_values().filter_map(|held| held.key));
     Ok(through)
 }
 
@@ -428,7 +513,7 @@ mod tests {
     use super::*;
     use meshwork_core::id::ActorId;
     use meshwork_core::value::Hlc;
-    use meshwork_core::wire::scan::{ListedKey, Listing};
+    use meshwork_core::wire::scan::{InlineValue, ListedKey, Listing};
 
     /// An owner's answer: keys by their hashes, with the time of the write that it holds and whether that is a value.
     fn answer(owner: bool, through: u64, keys: &[(u64, &str, u64, bool)]) -> Result<Bytes, Error> {
@@ -436,13 +521,26 @@ mod tests {
             let version = Version { hlc: Hlc(*at), actor: ActorId(1) };
             ListedKey { hash: KeyHash(*hash), key: key.as_bytes(), version, live: *live }
         });
-        let listing = Listing { copies: 3, owner, through: KeyHash(through), values: 0, keys: keys.collect() };
-        Ok(listing.encode().freeze())
+        let (through, keys) = (KeyHash(through), keys.collect());
+        Ok(Listing { copies: 3, owner, through, values: 0, keys, inline: Vec::new() }.encode().freeze())
     }
 
     fn merged(answers: &[Result<Bytes, Error>]) -> Result<(Vec<Bytes>, u64), Error> {
-        let mut keys = Vec::new();
-        merge(answers, &mut keys).map(|through| (keys, through.0))
+        let mut page = ScanPage::default();
+        merge(answers, &mut page).map(|through| (page.keys, through.0))
+    }
+
+    #[test]
+    fn a_listed_value_counts_only_if_all_owners_have_its_version() {
+        let first = [(1, "same", 5, true), (2, "old", 5, true), (3, "new", 6, true), (4, "alone", 5, true)];
+        let first = answer(true, 9, &first).unwrap();
+        let mut listing = Listing::decode(&first).unwrap();
+        listing.inline.extend((0..4).map(|index| InlineValue { index, bytes: b"v".into(), expires_at: None }));
+        let second = answer(true, 9, &[(1, "same", 5, true), (2, "old", 6, true), (3, "new", 5, true)]);
+        let mut page = ScanPage::default();
+        merge(&[Ok(listing.encode().freeze()), second], &mut page).unwrap();
+        assert_eq!(page.entries, [ListedEntry { key: "same".into(), value: "v".into(), expires_at: None }]);
+        assert_eq!(page.keys, ["old", "new", "alone"]);
     }
 
     #[test]

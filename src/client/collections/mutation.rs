@@ -142,21 +142,7 @@ impl Namespace {
         MutationFuture { call, counted: full_count(edit), is_query }.await
     }
 
-    /// As `edit`. A value that it creates expires after `ttl`, or never, whatever the namespace says.
-    ///
-    /// # Errors
-    /// As `edit`.
-    #[doc(hidden)]
-    pub async fn edit_new<K: AsRef<[u8]>>(
-        &self,
-        key: K,
-        edit: &Mutation<'_>,
-        ttl: Option<Duration>,
-    ) -> Result<(MutationResult, QuorumInfo), Error> {
-        self.edit_with_ttl(key, edit, ttl.map_or(Ttl::Never, millis)).await
-    }
-
-    /// As `edit_new`, with the expiry in its wire form.
+    /// As `edit`. A value that it creates expires after `new_ttl`.
     ///
     /// # Errors
     /// As `edit`.

@@ -35,6 +35,7 @@ pub(crate) enum Payload<V, C = AnyRequest> {
     List {
         from: KeyHash,
         most: u32,
+        value_bytes: u32,
     },
     Control(C),
     /// A question for the program that runs the node. It changes nothing.
@@ -55,7 +56,7 @@ impl<V: AsRef<[u8]>> Payload<V> {
             Self::Touch { ttl } => Payload::Touch { ttl },
             Self::Step(ref step) => Payload::Step(step.as_ref()),
             Self::Inspect => Payload::Inspect,
-            Self::List { from, most } => Payload::List { from, most },
+            Self::List { from, most, value_bytes } => Payload::List { from, most, value_bytes },
             Self::Control(ref message) => Payload::Control(message),
             Self::Inquiry(ref question) => Payload::Inquiry(question.as_ref()),
         }
@@ -95,7 +96,7 @@ impl<'a> LentPayload<'a> {
             Self::Touch { ttl } => Op::Touch { ttl: *ttl },
             Self::Step(step) => Op::Transact { step },
             Self::Inspect => Op::Inspect,
-            Self::List { from, most } => Op::List { from: *from, most: *most },
+            &Self::List { from, most, value_bytes } => Op::List { from, most, value_bytes },
             Self::Control(_) | Self::Inquiry(_) => return None,
         })
     }

@@ -102,7 +102,7 @@ impl Coordinator {
                 return self.vote(cx, origin, hash, request, VoteRequest { layout, digest }, out);
             }
             Intent::Inspect => inspect(cx, origin, hash, request, out),
-            Intent::List { from, most } => list(cx, origin, *from, *most, request, out),
+            &Intent::List { from, most, value_bytes } => list(cx, origin, from, (most, value_bytes), request, out),
             _ if reject_late(cx, origin, request.options, out) => return,
             Intent::Step(_, Some(step)) => match self.answer_step_here(cx, origin, request, step, out) {
                 Some(answered) => answered,

@@ -17,6 +17,7 @@ use crate::value::merge_rules::string;
 use crate::value::{Body, Entry, Version};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
+use std::borrow::Cow;
 
 /// A value of at most this size is sent over a congested link, too.
 const SHORT_BYTES: usize = 4 << 10;
@@ -106,11 +107,15 @@ pub(super) fn deliver_read(
 /// Sends a live entry in which no field has an expiry.
 pub(super) fn deliver_entry(origin: Origin, entry: &Entry<'_>, quorum_info: QuorumInfo, out: &mut dyn ShardOutbox) {
     let Body::Value(value) = entry.body else { unreachable!("only values are served") };
-    // A read of a counter gets its number as text.
-    let number = counted(value).map(|number| number.to_string());
-    let value = number.as_ref().map_or(string::text(value), |number| number.as_bytes());
-    let body = ReplyBody::Value { version: entry.version, expires_at: entry.expires_at, value };
+    let value = served_value(value);
+    let body = ReplyBody::Value { version: entry.version, expires_at: entry.expires_at, value: &value };
     deliver_found(origin, body, quorum_info, out);
+}
+
+/// A stored value as a read returns it. A counter is its number as text.
+#[inline]
+pub(super) fn served_value(value: &[u8]) -> Cow<'_, [u8]> {
+    counted(value).map_or_else(|| string::text(value).into(), |number| number.to_string().into_bytes().into())
 }
 
 /// Sends the result of a get or a query. A long one is refused while the link to the forwarding node is congested: a

@@ -158,6 +158,11 @@ impl MeshSettings {
         self.ends.get(token) == Some(&REVOKED)
     }
 
+    /// The tokens of the mesh and of files that have ended.
+    pub fn revoked_tokens(&self) -> impl Iterator<Item = &TokenId> {
+        self.ends.iter().filter(|(_, at)| **at == REVOKED).map(|(token, _)| token)
+    }
+
     /// When the overlap of a token ends.
     pub fn end_of(&self, token: &TokenId) -> Option<Wall> {
         self.ends.get(token).copied()

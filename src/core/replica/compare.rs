@@ -142,6 +142,11 @@ impl Replica {
         self.table.entries().scan_partition(partition, visit);
     }
 
+    /// Whether a scan can find an entry or a tombstone of this namespace.
+    pub(crate) fn has_records(&self, slot: NamespaceSlot) -> bool {
+        self.table.has_records(slot)
+    }
+
     /// As `scan`, for a range within one partition. The other entries cost little.
     pub(crate) fn scan_range<'a>(&'a self, hashes: RangeInclusive<KeyHash>, visit: impl FnMut(Scanned<'a>)) {
         self.table.entries().scan_range(hashes, visit);

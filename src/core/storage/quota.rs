@@ -221,6 +221,12 @@ impl Memtable {
         self.entries.namespaces.get(usize::from(slot.0)).copied().flatten().map_or(0, |namespace| namespace.bytes)
     }
 
+    /// Whether a namespace has an entry or a tombstone.
+    pub(crate) fn has_records(&self, slot: NamespaceSlot) -> bool {
+        let namespace = self.entries.namespaces.get(usize::from(slot.0)).copied().flatten();
+        namespace.is_some_and(|it| it.bytes + it.deleted + it.buried > 0)
+    }
+
     /// Entries of a namespace that were evicted since it was declared.
     pub fn evictions_of(&self, slot: NamespaceSlot) -> u64 {
         self.entries.namespaces.get(usize::from(slot.0)).copied().flatten().map_or(0, |namespace| namespace.evictions)

@@ -42,7 +42,7 @@ enum Change {
     Touch { ttl: Ttl },
     Step(Vec<u8>),
     Inspect,
-    List { from: KeyHash, most: u32 },
+    List { from: KeyHash, most: u32, value_bytes: u32 },
     Vote { layout: LayoutName, digest: bool },
 }
 
@@ -99,7 +99,12 @@ impl Call {
     /// Asks the node for at most `most` keys that it holds itself and that begin with `prefix`, from the hash `from`
     /// on.
     pub fn list(prefix: impl AsRef<[u8]>, from: u64, most: u32) -> Self {
-        Self::new(prefix.as_ref(), Change::List { from: KeyHash(from), most })
+        Self::new(prefix.as_ref(), Change::List { from: KeyHash(from), most, value_bytes: 0 })
+    }
+
+    /// Asks for the first keys, and for their values up to `value_bytes` in total.
+    pub fn list_with_values(most: u32, value_bytes: u32) -> Self {
+        Self::new(b"", Change::List { from: KeyHash(0), most, value_bytes })
     }
 
     /// Asks the node for its vote on a read, with the version alone if it is a `digest`.
@@ -217,7 +222,7 @@ impl Call {
             Change::Touch { ttl } => Op::Touch { ttl: *ttl },
             Change::Step(step) => Op::Transact { step },
             Change::Inspect => Op::Inspect,
-            Change::List { from, most } => Op::List { from: *from, most: *most },
+            &Change::List { from, most, value_bytes } => Op::List { from, most, value_bytes },
             Change::Vote { layout, digest } => Op::Vote { layout: *layout, digest: *digest },
         };
         let (deadline_ms, consistency) = (self.deadline_ms, self.consistency);

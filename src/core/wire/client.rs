@@ -133,6 +133,8 @@ pub enum Op<'a> {
         from: KeyHash,
         /// The maximum number of keys.
         most: u32,
+        /// The reply also has small values, up to this many bytes in total. Nodes of 0.1.4 ignore the field.
+        value_bytes: u32,
     },
     /// Asks this owner alone for its vote on a read, for a client that counts the votes itself
     /// (`coordinator::local::votes`). The status is `NotOwner` if it may not vote. The reply's `acks` is the number of
@@ -269,7 +271,7 @@ impl<'a> Request<'a> {
             Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } => 11,
             Op::Delete { .. } => 9,
             Op::Touch { .. } | Op::Transact { .. } => 7,
-            Op::List { .. } => 8,
+            Op::List { value_bytes, .. } => 8 + u32::from(value_bytes > 0),
             Op::Vote { .. } => 9,
         };
         let fields = fields + u32::from(self.vote.is_some()) + self.options.fields();
@@ -299,8 +301,11 @@ impl<'a> Request<'a> {
             Op::Transact { step } => {
                 encoder.bytes(step);
             }
-            Op::List { from, most } => {
+            Op::List { from, most, value_bytes } => {
                 encoder.fixed(from.0).uint(u64::from(most));
+                if value_bytes > 0 {
+                    encoder.fixed(u64::from(value_bytes));
+                }
             }
             Op::Vote { layout, digest } => {
                 encoder.uint(layout.epoch).fixed(layout.hash).uint(u64::from(digest));
@@ -342,7 +347,11 @@ impl<'a> Request<'a> {
             TOUCH => Ttl::unpack(decoder.int()?).map(|ttl| Op::Touch { ttl }),
             TRANSACT => Some(Op::Transact { step: decoder.bytes()? }),
             INSPECT => Some(Op::Inspect),
-            LIST => Some(Op::List { from: KeyHash(decoder.uint()?), most: decoder.small()? }),
+            LIST => {
+                let (from, most) = (KeyHash(decoder.uint()?), decoder.small()?);
+                let value_bytes = decoder.fixed_if_next()?.map_or(0, |bytes| u32::try_from(bytes).unwrap_or(u32::MAX));
+                Some(Op::List { from, most, value_bytes })
+            }
             VOTE => {
                 let layout = LayoutName { epoch: decoder.uint()?, hash: decoder.uint()? };
                 Some(Op::Vote { layout, digest: decoder.uint()? == 1 })

@@ -73,7 +73,7 @@ impl<'a> Draw<'a> {
         let version = Some(self.version()).filter(|version| *version != reserved).unwrap_or_default();
         let condition = self.pick(&[Condition::Always, Condition::IfAbsent, Condition::IfVersion(version)]);
         let put = Op::Put { value: self.value, ttl, condition };
-        let list = Op::List { from: KeyHash(self.number()), most: self.small() };
+        let list = Op::List { from: KeyHash(self.number()), most: self.small(), value_bytes: self.small() };
         let layout = LayoutName { epoch: self.number(), hash: self.number() };
         let vote = Op::Vote { layout, digest: self.pick(&[false, true]) };
         let mutation = Op::of_mutation(self.value, ttl);

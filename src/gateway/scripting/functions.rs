@@ -184,6 +184,12 @@ pub async fn export_libraries(mesh: &Mesh) -> Result<Vec<Bytes>, Error> {
     }
 }
 
+/// The code of all libraries, if this entry of a backup is the one that holds them.
+#[must_use]
+pub fn libraries_in_entry(namespace: &str, key: &[u8], value: &[u8]) -> Option<Vec<Bytes>> {
+    (namespace == Store::Functions.name() && key == KEY.as_bytes()).then(|| texts_of(&Bytes::copy_from_slice(value)))?
+}
+
 /// Adds libraries to a mesh, all or none, for `meshwork import`. With `keep`, existing libraries stay as they are.
 /// With `dry_run` they are only compiled.
 ///

@@ -89,6 +89,12 @@ impl Store {
     }
 }
 
+/// Whether a namespace is one in which the mesh keeps scripts or libraries.
+#[must_use]
+pub fn is_script_store(namespace: &str) -> bool {
+    [Store::Scripts, Store::LoadedScripts, Store::Functions].iter().any(|store| store.name() == namespace)
+}
+
 async fn namespaces(mesh: &Mesh) -> Result<Vec<NamespaceSettings>, Error> {
     Ok(if let ControlReply::Namespaces(all) = mesh.control(ClientControl::NamespaceList).await? {
         all

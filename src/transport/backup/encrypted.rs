@@ -1,4 +1,4 @@
-//! Encrypted backup files: format 2, which wraps the bytes of a file of format 1 (`docs/reference/backup-format.md`).
+//! Encrypted backup files: format 2, which wraps the bytes of a plain file (`docs/reference/backup-format.md`).
 //!
 //! Each file has its own data key. A chunk's number is its nonce, and the last chunk is marked. So the reader detects a
 //! chunk that was changed, moved, dropped or taken from another file, and a file that was truncated.

@@ -1,19 +1,24 @@
-//! Writes and reads backup files of format 1, which `docs/reference/backup-format.md` specifies.
+//! Writes and reads plain backup files, which `docs/reference/backup-format.md` specifies. Format 1 has one namespace,
+//! and format 3 a whole mesh.
 //!
 //! Each part ends with a checksum of itself and all earlier parts. So a truncated, modified or spliced file is always
 //! detected. Only one block is in memory at a time. A large collection continues over consecutive entries.
 
 use meshwork_core::{
     limits::VALUE_BYTES_MAX,
+    mesh_settings::Grant,
     namespace::Namespace,
     time::Wall,
     value::{Field, Kind, Registers, Stream, Typed, field_expiry::expiring_fields},
 };
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
 
 pub(super) const MAGIC: &[u8; 8] = b"mwbackup";
 const FORMAT: u32 = 1;
+/// The format of a backup of a whole mesh, which is the newest one.
+pub const MESH_FORMAT: u32 = 3;
 /// A block is written once it reaches this size.
 const BLOCK: usize = 1 << 20;
 /// The maximum size of a block: an almost full block, plus one entry with the largest value.
@@ -35,6 +40,39 @@ pub struct Header {
     pub created: u64,
     /// The version of the program that wrote it.
     pub version: String,
+}
+
+/// The state of a mesh beside its entries.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MeshHeader {
+    /// The namespaces, in the order of their entries in the file. There is at least one.
+    pub namespaces: Vec<Header>,
+    /// The namespace of each Redis database.
+    pub databases: Vec<String>,
+    /// The valid tokens, by their hashes in hexadecimal.
+    pub tokens: BTreeMap<String, SavedToken>,
+    /// The hashes of the revoked tokens.
+    pub revoked_tokens: Vec<String>,
+    /// The ids of the nodes. They show whether a restore goes into the same mesh.
+    pub nodes: Vec<String>,
+}
+
+/// A token without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SavedToken {
+    /// Its owner, rights and ports.
+    pub grant: Grant,
+    /// The end of its overlap, in milliseconds since 1970.
+    pub ends: Option<u64>,
+}
+
+impl SavedToken {
+    /// A token that is valid until `ends`, or permanently.
+    pub fn new(grant: Grant, ends: Option<u64>) -> Self {
+        Self { grant, ends }
+    }
 }
 
 /// The value of an entry. A counter is its number as text.
@@ -221,7 +259,7 @@ pub struct Writer<W> {
     /// The checksum so far.
     sum: blake3::Hasher,
     block: Vec<u8>,
-    /// Keys so far.
+    /// Keys of the current namespace so far.
     pub entries: u64,
     /// Bytes so far.
     pub bytes: u64,
@@ -233,10 +271,22 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Writing to `out` failed.
     pub fn new(out: W, header: &Header) -> io::Result<Self> {
+        Self::start(out, FORMAT, header)
+    }
+
+    /// As `new`, for a whole mesh. The entries of its first namespace follow.
+    ///
+    /// # Errors
+    /// Writing to `out` failed.
+    pub fn of_mesh(out: W, header: &MeshHeader) -> io::Result<Self> {
+        Self::start(out, MESH_FORMAT, header)
+    }
+
+    fn start(out: W, format: u32, header: &impl Serialize) -> io::Result<Self> {
         let mut writer = Self { out, sum: blake3::Hasher::new(), block: Vec::new(), entries: 0, bytes: 0 };
         let header = serde_json::to_vec(header)?;
         writer.write(MAGIC)?;
-        writer.write(&FORMAT.to_be_bytes())?;
+        writer.write(&format.to_be_bytes())?;
         writer.part(&header)?;
         Ok(writer)
     }
@@ -275,15 +325,23 @@ impl<W: Write> Writer<W> {
         if block.is_empty() { Ok(()) } else { self.part(&block) }
     }
 
+    /// Ends the entries of a namespace that is not the last one.
+    ///
+    /// # Errors
+    /// Writing to `out` failed.
+    pub fn next_namespace(&mut self) -> io::Result<()> {
+        self.flush()?;
+        self.part(&[])?;
+        let entries = std::mem::take(&mut self.entries);
+        self.part(&entries.to_be_bytes())
+    }
+
     /// Writes the trailer, without which a file counts as truncated.
     ///
     /// # Errors
     /// Writing to `out` failed.
     pub fn end(mut self) -> io::Result<W> {
-        self.flush()?;
-        self.part(&[])?;
-        let entries = self.entries;
-        self.part(&entries.to_be_bytes())?;
+        self.next_namespace()?;
         self.out.flush()?;
         Ok(self.out)
     }
@@ -311,8 +369,11 @@ pub struct Reader<R> {
     unfinished: Option<Vec<u8>>,
     /// The number of bytes verified so far.
     pub bytes: u64,
-    /// The file's header.
+    /// The header of the current namespace.
     pub header: Header,
+    /// The headers of the namespaces after it.
+    following: VecDeque<Header>,
+    mesh: Option<MeshHeader>,
 }
 
 impl<R: Read> Reader<R> {
@@ -323,18 +384,37 @@ impl<R: Read> Reader<R> {
     pub fn new(from: R) -> Result<Self, FormatError> {
         let header =
             Header { namespace: Namespace::new(""), cluster: String::new(), created: 0, version: String::new() };
-        let mut reader = Self { from, sum: blake3::Hasher::new(), entries: 0, unfinished: None, bytes: 0, header };
+        let (sum, following) = (blake3::Hasher::new(), VecDeque::new());
+        let mut reader = Self { from, sum, entries: 0, unfinished: None, bytes: 0, header, following, mesh: None };
         let is_backup = reader.read(MAGIC.len()).is_ok_and(|begin| begin == MAGIC);
         if !is_backup {
             return Err(FormatError::NoBackup);
         }
-        let format = reader.number()?;
-        if format != FORMAT {
-            return Err(if format > FORMAT { FormatError::Newer(format) } else { FormatError::Damaged(0) });
+        let damaged = |_| FormatError::Damaged(0);
+        match reader.number()? {
+            0 => return Err(FormatError::Damaged(0)),
+            FORMAT => reader.header = serde_json::from_slice(&reader.part(HEADER_MAX)?).map_err(damaged)?,
+            MESH_FORMAT => {
+                let mesh: MeshHeader = serde_json::from_slice(&reader.part(BLOCK_MAX)?).map_err(damaged)?;
+                reader.following = mesh.namespaces.iter().cloned().collect();
+                reader.header = reader.following.pop_front().ok_or(FormatError::Damaged(0))?;
+                reader.mesh = Some(mesh);
+            }
+            other => return Err(FormatError::Newer(other)),
         }
-        let header = reader.part(HEADER_MAX)?;
-        reader.header = serde_json::from_slice(&header).map_err(|_| FormatError::Damaged(0))?;
         Ok(reader)
+    }
+
+    /// The state of the mesh; `None` in the backup of one namespace.
+    pub fn mesh(&self) -> Option<&MeshHeader> {
+        self.mesh.as_ref()
+    }
+
+    /// Continues with the next namespace, after `block` has returned `None`. Returns `false` at the end of the file.
+    pub fn next_namespace(&mut self) -> bool {
+        let Some(header) = self.following.pop_front() else { return false };
+        (self.header, self.entries) = (header, 0);
+        true
     }
 
     fn read(&mut self, length: usize) -> Result<Vec<u8>, FormatError> {
@@ -371,7 +451,7 @@ impl<R: Read> Reader<R> {
         Ok(part)
     }
 
-    /// The entries of the next block; `None` at the end of a complete file.
+    /// The entries of the next block; `None` at the end of a complete namespace.
     ///
     /// # Errors
     /// The file is damaged or was cut off.
@@ -379,8 +459,8 @@ impl<R: Read> Reader<R> {
         let block = self.part(BLOCK_MAX)?;
         let damaged = FormatError::Damaged(self.bytes);
         if block.is_empty() {
-            let whole =
-                self.part(8)? == self.entries.to_be_bytes() && self.from.read(&mut [0]).is_ok_and(|more| more == 0);
+            let whole = self.part(8)? == self.entries.to_be_bytes()
+                && (!self.following.is_empty() || self.from.read(&mut [0]).is_ok_and(|more| more == 0));
             return if whole && self.unfinished.is_none() { Ok(None) } else { Err(damaged) };
         }
         let (mut entries, mut rest) = (Vec::new(), &block[..]);
@@ -445,6 +525,29 @@ mod tests {
     #[test]
     fn what_was_written_is_read_again() {
         assert_eq!(read(&written()).unwrap(), entries());
+    }
+
+    #[test]
+    fn a_backup_of_a_mesh_is_whole_only_with_all_its_namespaces() {
+        let header = |name| Header { namespace: Namespace::new(name), ..Reader::new(&written()[..]).unwrap().header };
+        let mesh = MeshHeader { namespaces: vec![header("first"), header("empty")], ..MeshHeader::default() };
+        let mut writer = Writer::of_mesh(Vec::new(), &mesh).unwrap();
+        writer.add(&entries()[0]).unwrap();
+        writer.next_namespace().unwrap();
+        let whole = writer.end().unwrap();
+        let counts = |bytes: &[u8]| {
+            let (mut reader, mut counts) = (Reader::new(bytes)?, vec![0]);
+            assert_eq!(reader.mesh(), Some(&mesh));
+            loop {
+                match reader.block()? {
+                    Some(block) => *counts.last_mut().unwrap() += block.len(),
+                    None if reader.next_namespace() => counts.push(0),
+                    None => return Ok::<_, FormatError>(counts),
+                }
+            }
+        };
+        assert_eq!(counts(&whole).unwrap(), [1, 0]);
+        (0..whole.len()).for_each(|at| assert!(counts(&whole[..at]).is_err(), "cut at {at}"));
     }
 
     #[test]

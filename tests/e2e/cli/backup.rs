@@ -120,8 +120,10 @@ fn values_of_every_kind_come_back_with_their_expiry() {
     assert_eq!(replaced["restored"], 2_008, "{replaced}");
     assert_eq!(copy(), before);
 
-    // A longest expiry shortens longer ones, and gives one to all.
-    restore(&["--namespace", "users"]).done();
+    // A ttl_max would give each key an expiry, which needs consent.
+    restore(&["--namespace", "users"]).ended(5).says(&["ttl_max of users", "--accept-ttl-max"]);
+    nodes.cli(&["get", "text", "-n", "users"]).ended(1);
+    restore(&["--namespace", "users", "--accept-ttl-max"]).done();
     let short = with(&nodes, async |mesh| mesh.namespace("users").get_entry("set").await.unwrap().unwrap());
     assert!(short.ttl_left().is_some_and(|left| left <= 2 * LONG));
 }

@@ -1,6 +1,7 @@
 //! The command line against running nodes.
 
 mod backup;
+mod backup_mesh;
 mod basics;
 mod inspect;
 mod kubernetes;

@@ -4,6 +4,7 @@
 
 use crate::support::{
     command::{alone, finish},
+    http,
     mesh::{Mesh, Plan},
     wait::{LIMIT, run, run_steps, wait_for, wait_until},
 };
@@ -25,7 +26,8 @@ const TABLES: &str = "[[namespace]]\nname = \"vault\"\nack = \"log\"\neviction =
 
 /// A mesh that is not started yet, and the key file `keys` in its directory.
 fn planned(nodes: usize) -> Mesh {
-    let mesh = Mesh::planned(Plan { nodes, kept: true, tables: TABLES, ..Plan::default() });
+    let sets = vec!["http.open=read,data"];
+    let mesh = Mesh::planned(Plan { nodes, kept: true, tables: TABLES, sets, ..Plan::default() });
     add_key(&mesh, "keys");
     mesh
 }
@@ -173,6 +175,11 @@ fn no_file_has_a_key_or_value_and_a_wrong_key_changes_no_file() {
     let id = encryption(&mesh)["active_key"].as_str().unwrap().to_owned();
     // More than a write buffer, so that the store has tables beside its journal.
     write(&mesh, "large", 30);
+    mesh.cli(&["backup", "vault", "vault.backup"]).ended(5).says(&["plain text", "--keys", "--plain"]);
+    assert!(!mesh.home().join("vault.backup").exists());
+    mesh.cli(&["backup", "vault", "vault.backup", "--plain", "--dry-run"]).done();
+    let (status, body) = http::get(mesh.nodes[0].http, "/v1/ns/vault/backup").unwrap();
+    assert!(status == 400 && body.contains("plain=true"), "{status}: {body}");
     mesh.cli(&["backup", "vault", "vault.backup", "--keys", "keys"]).done().says(&["encrypted with the key", &id]);
     let written = kill_during_writes(&mut mesh, "small", |_| ());
     assert_eq!(files_with_plain_text(&mesh), [] as [PathBuf; 0]);

@@ -1,8 +1,13 @@
-//! `meshwork backup`: writes the entries of a namespace to a file while the mesh serves. `restore` loads such a file.
+//! `meshwork backup`: writes a whole mesh or one namespace to a file while the mesh serves. `restore` loads the file.
 //!
 //! `meshwork_admin::backup` reads the entries and defines the format. The file ends in `.partial` until it is complete
 //! and synced, and is then renamed.
+//!
+//! For `restore`, `inventory` verifies the file, `plan` changes the settings, and `load` writes the entries.
 
+mod inventory;
+mod load;
+mod plan;
 mod restore;
 mod stdio;
 
@@ -12,12 +17,14 @@ use crate::output::Output;
 use crate::{connect, units};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use meshwork_admin::backup::{Source, encrypted::FileWriter, format::Writer};
+use meshwork_admin::backup::format::{Header, MeshHeader, Writer};
+use meshwork_admin::backup::{Source, encrypted::FileWriter, header_of, mesh_state, nodes_encrypt};
 use meshwork_client::{Mesh, Profile};
 use meshwork_transport::at_rest::Keys;
 pub(crate) use restore::{RestoreArgs, restore};
 use serde::Serialize;
 use std::{
+    collections::BTreeMap,
     fs::{File, OpenOptions, Permissions},
     io::{self, BufWriter, Write},
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
@@ -28,14 +35,19 @@ use std::{
 const READ_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Args)]
+#[command(override_usage = "meshwork backup [OPTIONS] [NAMESPACE] <FILE>")]
 pub(crate) struct BackupArgs {
-    /// The namespace
-    namespace: String,
+    /// The only namespace to back up [default: the whole mesh, with its settings, functions, scripts and tokens]
+    // clap assigns a single word to this field. Its `allow_missing_positional` rejects a flag between two words.
+    namespace: Option<PathBuf>,
     /// The file to write, or - for standard output; an existing backup is replaced only when the new one is complete
-    file: PathBuf,
+    file: Option<PathBuf>,
     /// Encrypt the backup with the first key of this key file, which `meshwork key add` writes
     #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
+    /// Write plain text although the nodes encrypt their files
+    #[arg(long, conflicts_with = "keys")]
+    plain: bool,
     /// Count the entries, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -49,16 +61,64 @@ pub(crate) struct BackupArgs {
 /// The object of `meshwork backup -o json`.
 #[derive(Debug, Serialize)]
 struct Done {
-    namespace: String,
+    /// `None` for a whole mesh.
+    namespace: Option<String>,
     file: PathBuf,
     /// An estimate under `--dry-run`.
     entries: u64,
+    /// The entries of each namespace.
+    namespaces: BTreeMap<String, u64>,
     /// The size of the file.
     bytes: u64,
     /// The id of the key that encrypts the file.
     key: Option<String>,
     dry_run: bool,
 }
+
+/// The content of a backup.
+enum Scope {
+    Mesh(MeshHeader),
+    Namespace(Header),
+}
+
+impl Scope {
+    async fn of(mesh: &Mesh, namespace: Option<&str>, output: Output) -> Result<Self, Failure> {
+        let Some(name) = namespace else {
+            let (header, warnings) = mesh_state::capture(mesh).await?;
+            warnings.iter().for_each(|warning| output.say(format!("warning: {warning}")));
+            return Ok(Self::Mesh(header));
+        };
+        let header = header_of(mesh, name).await?;
+        if let Some((number, real)) = mesh_state::mistaken_database(&mesh_state::databases(mesh).await?, name) {
+            let fact = format!("database {number} of this mesh is the namespace {real}");
+            if mesh.namespace(name).count().await.map_err(connect::failure)? == 0 {
+                return Err(Failure::new(Exit::Refused, format!("{name} is empty, and {fact}: nothing was written"))
+                    .next(format!("back up the whole mesh with `meshwork backup FILE`, or name {real}")));
+            }
+            output.say(format!("warning: {fact}, which this backup does not cover"));
+        }
+        Ok(Self::Namespace(header))
+    }
+
+    fn namespaces(&self) -> &[Header] {
+        match self {
+            Self::Mesh(header) => &header.namespaces,
+            Self::Namespace(header) => std::slice::from_ref(header),
+        }
+    }
+
+    /// The approximate number of entries in each namespace.
+    async fn count(&self, mesh: &Mesh) -> Result<BTreeMap<String, u64>, Failure> {
+        let mut counts = BTreeMap::new();
+        for name in self.namespaces().iter().map(|header| &header.namespace.name) {
+            counts.insert(name.clone(), mesh.namespace(name).count().await.map_err(connect::failure)?);
+        }
+        Ok(counts)
+    }
+}
+
+/// The entries of each namespace in a file, and its size.
+type Written = (BTreeMap<String, u64>, u64);
 
 /// Connects with the batch profile, whose calls outlast the restart of a node.
 async fn connect(args: &ClientArgs) -> Result<Mesh, Failure> {
@@ -84,7 +144,12 @@ pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failu
     if args.after_stdin {
         stdio::await_end_of_input()?;
     }
-    let target = if stdio::is_named(&args.file) { None } else { Some(target(&args.file)?) };
+    let (namespace, file) = match (args.namespace, args.file) {
+        (Some(namespace), Some(file)) => (Some(namespace.to_string_lossy().into_owned()), file),
+        (Some(file), None) => (None, file),
+        (None, _) => return Err(Failure::usage("no file is named").next("run `meshwork backup FILE`")),
+    };
+    let target = if stdio::is_named(&file) { None } else { Some(target(&file)?) };
     let takes_stdout = target.is_none() && !args.dry_run;
     if takes_stdout {
         stdio::check_output()?;
@@ -94,21 +159,25 @@ pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failu
         return Err(Failure::usage("the backup would overwrite its own key file").next("name another file"));
     }
     let mesh = connect(&args.client).await?;
-    let source = Source::open(&mesh, &args.namespace, READ_BYTES_MAX).await?;
-    let total = mesh.namespace(&args.namespace).count().await.map_err(connect::failure)?;
-    let (entries, bytes) = if args.dry_run {
-        (total, 0)
+    if keys.is_none() && !args.plain && nodes_encrypt(&mesh).await? {
+        return Err(Failure::new(Exit::Refused, "the nodes encrypt their files, and this backup would be plain text")
+            .next("pass --keys with a key file, or --plain"));
+    }
+    let scope = Scope::of(&mesh, namespace.as_deref(), output).await?;
+    let (namespaces, bytes) = if args.dry_run {
+        (scope.count(&mesh).await?, 0)
     } else {
+        let total = if output.shows_progress() { scope.count(&mesh).await?.values().sum() } else { 0 };
         let bar = progress(output, total, "{bar:30} {human_pos} of about {human_len} entries, {per_sec}, {eta} left");
         let written = match &target {
-            Some(file) => write(source, file, keys.as_ref(), &bar).await,
-            None => encode(source, io::stdout(), keys.as_ref(), &bar, &stdio::write_failure).await,
+            Some(file) => write((&mesh, &scope), file, keys.as_ref(), &bar).await,
+            None => encode((&mesh, &scope), io::stdout(), keys.as_ref(), &bar, &stdio::write_failure).await,
         };
         bar.finish_and_clear();
         written?
     };
-    let key = keys.map(|keys| keys.active().to_string());
-    let done = Done { namespace: args.namespace, file: args.file, entries, bytes, key, dry_run: args.dry_run };
+    let (key, entries) = (keys.map(|keys| keys.active().to_string()), namespaces.values().sum());
+    let done = Done { namespace, file, entries, namespaces, bytes, key, dry_run: args.dry_run };
     if output.is_json() && takes_stdout {
         output.say(serde_json::json!(done));
         return Ok(());
@@ -116,8 +185,11 @@ pub(crate) async fn backup(args: BackupArgs, output: Output) -> Result<(), Failu
     if output.is_json() {
         return output.data(&done, |_| String::new());
     }
-    let (name, file) =
-        (&done.namespace, if target.is_some() { done.file.as_path() } else { Path::new("standard output") }.display());
+    if done.namespace.is_none() {
+        done.namespaces.iter().for_each(|(name, entries)| output.say(format!("{name}: {}", counted(*entries))));
+    }
+    let name = done.namespace.as_deref().unwrap_or("the mesh");
+    let file = if target.is_some() { done.file.as_path() } else { Path::new("standard output") }.display();
     output.say(if done.dry_run {
         format!("{name} has about {}, which would be written to {file}", counted(entries))
     } else {
@@ -163,27 +235,42 @@ fn open(path: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-/// Writes the whole backup to `out`. Returns the numbers of entries and bytes.
+/// Writes the whole backup to `out`.
 async fn encode(
-    mut source: Source,
+    (mesh, scope): (&Mesh, &Scope),
     out: impl Write,
     keys: Option<&Keys>,
     bar: &ProgressBar,
     failed: &dyn Fn(io::Error) -> Failure,
-) -> Result<(u64, u64), Failure> {
+) -> Result<Written, Failure> {
     let bytes = ProgressBar::hidden();
     let out = FileWriter::new(BufWriter::new(bytes.wrap_write(out)), keys).map_err(failed)?;
-    let mut writer = Writer::new(out, &source.header).map_err(failed)?;
-    while let Some(entries) = source.next().await.map_err(connect::failure)? {
-        entries.iter().try_for_each(|entry| writer.add(entry)).map_err(failed)?;
-        bar.set_position(writer.entries);
+    let started = match scope {
+        Scope::Mesh(header) => Writer::of_mesh(out, header),
+        Scope::Namespace(header) => Writer::new(out, header),
+    };
+    let (mut writer, mut entries) = (started.map_err(failed)?, BTreeMap::new());
+    for header in scope.namespaces() {
+        if !entries.is_empty() {
+            writer.next_namespace().map_err(failed)?;
+        }
+        let (mut source, before) = (Source::of(mesh, header.clone(), READ_BYTES_MAX), bar.position());
+        while let Some(batch) = source.next().await.map_err(connect::failure)? {
+            batch.iter().try_for_each(|entry| writer.add(entry)).map_err(failed)?;
+            bar.set_position(before + writer.entries);
+        }
+        entries.insert(header.namespace.name.clone(), writer.entries);
     }
-    let entries = writer.entries;
     writer.end().and_then(FileWriter::end).and_then(|mut out| out.flush()).map_err(failed)?;
     Ok((entries, bytes.position()))
 }
 
-async fn write(source: Source, file: &Path, keys: Option<&Keys>, bar: &ProgressBar) -> Result<(u64, u64), Failure> {
+async fn write(
+    source: (&Mesh, &Scope),
+    file: &Path,
+    keys: Option<&Keys>,
+    bar: &ProgressBar,
+) -> Result<Written, Failure> {
     let path = partial(file);
     let failed = |error: io::Error| {
         Failure::file(&path, &error).next("free some room or choose another disk, then start the backup again")
@@ -208,7 +295,6 @@ async fn write(source: Source, file: &Path, keys: Option<&Keys>, bar: &ProgressB
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meshwork_admin::backup::format::Header;
     use meshwork_client::{Error, ErrorKind, NamespaceSettings};
 
     #[tokio::test]
@@ -218,11 +304,33 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn small_values_need_no_request_of_their_own() {
+        let mesh = Mesh::fake();
+        let (users, mut requests) = (mesh.namespace("users"), Vec::new());
+        let namespace = NamespaceSettings::new("users");
+        let header = Header { namespace, cluster: String::new(), created: 0, version: String::new() };
+        for keys in [1, 300] {
+            for key in 0..keys {
+                users.set(format!("k{key}"), "v").await.unwrap();
+            }
+            let (mut source, before) = (Source::of(&mesh, header.clone(), READ_BYTES_MAX), mesh.faults().requests());
+            let mut read = 0;
+            while let Some(entries) = source.next().await.unwrap() {
+                read += entries.len();
+            }
+            assert_eq!(read, keys);
+            requests.push(mesh.faults().requests() - before);
+        }
+        assert_eq!(requests[0], requests[1]);
+    }
+
     async fn read_again(memory: usize) {
         let mesh = Mesh::fake();
         let users = mesh.namespace("users");
         for key in 0..300 {
-            users.set(format!("k{key}"), "v").await.unwrap();
+            // A shorter value would come with the listing of its key.
+            users.set(format!("k{key}"), "v".repeat(20_000)).await.unwrap();
         }
         // Four values of this length are read together at first.
         let namespace = NamespaceSettings { value_max: 256 << 10, ..NamespaceSettings::new("users") };

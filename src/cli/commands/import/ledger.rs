@@ -1,4 +1,4 @@
-//! Records the copied keys, and reads them from the mesh again after the copy.
+//! Records the keys that `import` or `restore` has copied, and reads them from the mesh again after the copy.
 //!
 //! A full mesh acknowledges a write and evicts another key, so only this second pass shows that the data is there.
 //! The list moves to an unnamed temporary file when it is large.
@@ -25,7 +25,7 @@ const CONCURRENT_READS: usize = 64;
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// The keys that were copied into one namespace.
-pub(super) struct Ledger {
+pub(in crate::commands) struct Ledger {
     /// Each record has an expiry in milliseconds since `begun`, the length of the key, and the key.
     records: BufWriter<SpooledTempFile>,
     count: u64,
@@ -34,7 +34,7 @@ pub(super) struct Ledger {
 
 fn unusable(error: io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot keep the list of copied keys in a temporary file: {error}"))
-        .next("set TMPDIR to a directory with free space, then run the import again")
+        .next("set TMPDIR to a directory with free space, then run the command again")
 }
 
 fn read_record(records: &mut impl Read) -> io::Result<(Duration, Vec<u8>)> {
@@ -47,12 +47,19 @@ fn read_record(records: &mut impl Read) -> io::Result<(Duration, Vec<u8>)> {
 }
 
 impl Ledger {
-    pub(super) fn new() -> Self {
-        Self { records: BufWriter::new(SpooledTempFile::new(MEMORY_BYTES)), count: 0, begun: Instant::now() }
+    pub(in crate::commands) fn new() -> Self {
+        Self::for_share(1, 1)
+    }
+
+    /// One of several ledgers that share the memory. It gets `keys` of the `total` keys.
+    pub(in crate::commands) fn for_share(keys: u64, total: u64) -> Self {
+        let memory = (MEMORY_BYTES as u128 * u128::from(keys)).checked_div(total.into()).unwrap_or(0);
+        let file = SpooledTempFile::new(usize::try_from(memory).unwrap_or(MEMORY_BYTES));
+        Self { records: BufWriter::new(file), count: 0, begun: Instant::now() }
     }
 
     /// Records a key that must exist until `expires`.
-    pub(super) fn add(&mut self, key: &[u8], expires: Option<Instant>) -> Result<(), Failure> {
+    pub(in crate::commands) fn add(&mut self, key: &[u8], expires: Option<Instant>) -> Result<(), Failure> {
         let expires = expires.and_then(|at| u64::try_from(at.saturating_duration_since(self.begun).as_millis()).ok());
         let length = u16::try_from(key.len()).expect("longer keys are skipped");
         self.count += 1;
@@ -60,9 +67,19 @@ impl Ledger {
         record.iter().try_for_each(|part| self.records.write_all(part)).map_err(unusable)
     }
 
-    /// Reads all keys, and adds the absent ones to `missing` unless they have expired. Returns the memory that one copy
-    /// of the present ones takes.
+    /// As `read_back`, for the report of an import.
     pub(super) async fn check(self, target: &Target, missing: &mut Keys, output: Output) -> Result<u64, Failure> {
+        self.read_back(target, |key| missing.add(key), output).await
+    }
+
+    /// Reads all keys, and passes the absent ones to `missing` unless they have expired. Returns the memory that one
+    /// copy of the present ones takes.
+    pub(in crate::commands) async fn read_back(
+        self,
+        target: &Target,
+        mut missing: impl FnMut(&[u8]),
+        output: Output,
+    ) -> Result<u64, Failure> {
         let mut file = self.records.into_inner().map_err(|error| unusable(error.into_error()))?;
         file.rewind().map_err(unusable)?;
         let (mut records, bar) = (BufReader::new(file), output.progress_of_keys(Some(self.count)));
@@ -79,7 +96,7 @@ impl Ledger {
         while let Some(done) = reads.next().await {
             match done? {
                 (_, key, Some(size)) => bytes += stored_bytes(&key, size),
-                (expires, key, None) if expires > self.begun.elapsed() + CLOCK_TOLERANCE => missing.add(&key),
+                (expires, key, None) if expires > self.begun.elapsed() + CLOCK_TOLERANCE => missing(&key),
                 (_, _, None) => {}
             }
             bar.inc(1);

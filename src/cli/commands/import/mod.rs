@@ -20,7 +20,7 @@ mod files;
 mod filter;
 mod follow;
 mod hyperloglog;
-mod ledger;
+pub(super) mod ledger;
 mod paged_copy;
 mod pairing;
 mod placement;

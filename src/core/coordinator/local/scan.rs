@@ -1,25 +1,58 @@
 //! `Op::List`: lists the keys that this shard holds in a partition, in hash order. It asks no other node, and changes
-//! nothing.
+//! nothing. On request it adds small values, which saves a backup one quorum read for each.
 
 use crate::context::Context;
 use crate::coordinator::admission::rules_in;
-use crate::coordinator::reply::deliver;
+use crate::coordinator::reply::{deliver, served_value};
 use crate::coordinator::request::{Refused, refused};
-use crate::id::KeyHash;
+use crate::id::{KeyHash, NamespaceId};
 use crate::limits::CURSOR_BITS;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
-use crate::storage::Scanned;
+use crate::storage::{Lookup, NamespaceSlot, Scanned};
 use crate::value::Version;
+use crate::value::field_expiry::visible_fields;
 use crate::wire::client::{Reply, ReplyBody, Request, Status};
-use crate::wire::peer::ReplicaState;
-use crate::wire::scan::{ListedKey, Listing};
+use crate::wire::peer::{KeyRef, ReplicaState};
+use crate::wire::scan::{InlineValue, ListedKey, Listing};
 
 /// The maximum number of keys per reply. Even with the longest keys the reply stays far below the frame limit.
 const KEYS_MAX: u32 = 1_000;
 /// The first range of a listing has at least about so many records, and each further one this multiple of the last.
 const RECORDS_MIN: usize = 64;
 const WIDENING: usize = 16;
+/// The limits of the values in one reply, and of each. A read of its own adds little to the cost of a longer value.
+const INLINE_BYTES_MAX: u32 = 1 << 20;
+const INLINE_VALUE_MAX: usize = 16 << 10;
+
+/// The values of `keys` that fit into `budget` bytes. It leaves out each key for which a read would do more than return
+/// the local copy: a cold value, a large collection, a locked key, or one with a newer hint.
+fn inline_values<'a>(
+    cx: &'a Context,
+    (namespace, slot): (NamespaceId, NamespaceSlot),
+    keys: &[ListedKey<'_>],
+    budget: u32,
+) -> Vec<InlineValue<'a>> {
+    let (mut left, wall) = (budget.min(INLINE_BYTES_MAX) as usize, cx.wall());
+    let inline = |(index, &ListedKey { hash, key, version, live }): (usize, &ListedKey<'_>)| {
+        let Lookup::Found(entry) = cx.replica.peek(slot, hash, key) else { return None };
+        let stored = entry.value();
+        if !live
+            || stored.len() > left.min(INLINE_VALUE_MAX)
+            || entry.is_large()
+            || cx.locks.holder(hash).is_some()
+            || cx.hints.find_newer(&KeyRef { namespace, hash, key }, version).is_some()
+        {
+            return None;
+        }
+        left -= stored.len();
+        Some(match visible_fields(stored, wall) {
+            Some(fields) => InlineValue { index, bytes: fields.into(), expires_at: entry.key_expires_at() },
+            None => InlineValue { index, bytes: served_value(stored), expires_at: entry.expires_at },
+        })
+    };
+    keys.iter().enumerate().filter_map(inline).collect()
+}
 
 /// Scans from the hash `from` to the end of its partition, with the request's key as prefix. Lists the first `most`
 /// matching keys, including tombstones and expired values. If `most` is 0, it counts the live values.
@@ -27,7 +60,7 @@ pub(in crate::coordinator) fn list(
     cx: &mut Context,
     origin: Origin,
     from: KeyHash,
-    most: u32,
+    (most, value_bytes): (u32, u32),
     request: &Request<'_>,
     out: &mut dyn ShardOutbox,
 ) -> Result<(), Refused> {
@@ -41,7 +74,9 @@ pub(in crate::coordinator) fn list(
     let is_asked_for = |held: &Scanned<'_>| held.slot == slot && held.key.starts_with(request.key);
     let (most, end) = (most.min(KEYS_MAX) as usize, from.last_beside(cx.config.partitions));
     let (mut keys, mut values, mut through) = (Vec::new(), 0, end);
-    if most == 0 {
+    if !cx.replica.has_records(slot) {
+        // All namespaces share a partition, so a scan would read the records of the others in vain.
+    } else if most == 0 {
         cx.replica.scan_range(from..=end, |held| values += u64::from(is_asked_for(&held) && held.entry.is_live(wall)));
     } else {
         // A partition may hold far more than one reply. So the range widens until it has enough keys.
@@ -62,8 +97,11 @@ pub(in crate::coordinator) fn list(
         through = keys.get(most - 1).map_or(end, |last| cursor_end(last.hash));
         keys.retain(|key| key.hash <= through);
     }
-    let owner = matches!(cx.state_in(request.namespace, partition), ReplicaState::Ready | ReplicaState::SloppyOnly);
-    let listing = Listing { copies, owner, through, values, keys }.encode();
+    let state = cx.state_in(request.namespace, partition);
+    let owner = matches!(state, ReplicaState::Ready | ReplicaState::SloppyOnly);
+    let has_values = value_bytes > 0 && state == ReplicaState::Ready && cx.view.fence.is_none();
+    let inline = if has_values { inline_values(cx, (request.namespace, slot), &keys, value_bytes) } else { Vec::new() };
+    let listing = Listing { copies, owner, through, values, keys, inline }.encode();
     let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: &listing };
     deliver(origin, Reply { body, ..Reply::status(0, Status::Ok) }, out);
     Ok(())
@@ -123,6 +161,25 @@ mod tests {
             assert_eq!(Listing::decode(&bytes).unwrap().keys.len(), count.min(most as usize), "{prefix}");
             let found = listed(&mut rig, 1, prefix, most);
             assert_eq!((found.len(), found.iter().collect::<BTreeSet<_>>().len()), (count, count), "{prefix}");
+        }
+    }
+
+    #[test]
+    fn small_values_come_with_their_keys_within_the_budget() {
+        let mut rig = Rig::new(RigConfig { memory: 64 << 20, partitions: 1, ..RigConfig::default() });
+        for key in ["a", "b", "deleted"] {
+            rig.call(0, &Call::put(key, "four").w(3).ttl(Ttl::Millis(60_000)));
+        }
+        rig.call(0, &Call::put("long", "x".repeat(INLINE_VALUE_MAX + 1)).w(3));
+        rig.call(0, &Call::delete("deleted").w(3));
+        for (budget, count) in [(0, 0), (7, 1), (u32::MAX, 2)] {
+            let bytes = rig.call(1, &Call::list_with_values(10, budget)).value.unwrap();
+            let listing = Listing::decode(&bytes).unwrap();
+            assert_eq!((listing.keys.len(), listing.inline.len()), (4, count), "{budget}");
+            for value in &listing.inline {
+                assert_eq!((listing.keys[value.index].key.len(), &*value.bytes), (1, &b"four"[..]));
+                assert!(value.expires_at.is_some());
+            }
         }
     }
 

@@ -15,7 +15,7 @@ pub(super) const FILE: &str = "read.backup";
 
 pub(super) fn compare(site: &mut Site, model: &Model) -> Differences {
     wait_for(LIMIT, "a backup", || {
-        let ran = site.admin(&format!("backup {NAMESPACE} {FILE}"));
+        let ran = site.admin(&format!("backup {NAMESPACE} {FILE} --plain"));
         if ran.code() == 0 { Ok(()) } else { Err(ran.err) }
     });
     model.differences(&decode(site), &[])
