@@ -19,6 +19,7 @@ pub(super) fn convert(mut plan: Plan) -> Plan {
     if !stream.chance(333) || matches!(plan.config.mix, Some(Mix::F26 | Mix::F27)) {
         return plan;
     }
+    let collects_early = stream.chance(500);
     // Without an expiry the large writes would fill the memory, and most checkers excuse a full node
     // (guarantees: "full owner").
     let mut expire = |size: u32, ttl_ms: &mut u64| {
@@ -28,6 +29,7 @@ pub(super) fn convert(mut plan: Plan) -> Plan {
     };
     if let Some(regions) = &mut plan.regions {
         regions.has_volatile_cache = true;
+        plan.config.collects_early |= collects_early;
         for op in regions.ops.iter_mut().filter(|op| op.space == Space::Cache) {
             if let Act::Put { size, ttl_ms } = &mut op.act {
                 expire(*size, ttl_ms);

@@ -106,6 +106,8 @@ pub const REPAIR_ENDS_WITHIN: Duration = Duration::from_secs(30);
 pub const HINT_BYTES_MAX: u64 = 64 << 20;
 /// A tombstone is kept at least this long.
 pub const TOMBSTONE_AGE_MIN: Duration = Duration::from_secs(900);
+/// In a linked namespace, a tombstone is kept at least this long before an early collection.
+pub const LINKED_GARBAGE_AGE_MIN: Duration = Duration::from_secs(50);
 /// How often a node with a disk stores and gossips a new life stamp. Peers detect an old copy of a disk by its stamp.
 pub const LIFE_STAMP_EVERY: Duration = Duration::from_secs(240);
 /// Minimum age of a stored tombstone before its owner agrees to drop it.

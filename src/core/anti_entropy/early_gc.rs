@@ -199,7 +199,7 @@ impl AntiEntropy {
                     continue;
                 }
                 let find = |cx: &Context| {
-                    let (items, records) = cx.replica.garbage(tree, horizon, items_max);
+                    let (items, records) = cx.replica.garbage(tree, horizon, cx.wall(), items_max);
                     // Dropping an item takes longer than passing a record.
                     walked += records + 4 * items.len();
                     items

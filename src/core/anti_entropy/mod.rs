@@ -80,8 +80,9 @@ const MEMO_SHARE: u64 = 16 * 1024;
 /// A write younger than this may still be on its way to an owner: twice the time that a comparison waits.
 const YOUNG: Duration = Duration::from_secs(2);
 
-/// Says whether another region may still send a value that the tombstone of a key covers.
-pub(crate) type HeldByRegions<'a> = &'a dyn Fn(NamespaceId, KeyHash) -> bool;
+/// Says whether another region may still send a value that the tombstone of a key covers. The flag is set for an
+/// early collection.
+pub(crate) type HeldByRegions<'a> = &'a dyn Fn(NamespaceId, KeyHash, bool) -> bool;
 
 /// The comparisons of a shard.
 pub(crate) struct AntiEntropy {

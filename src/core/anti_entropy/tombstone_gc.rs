@@ -337,7 +337,7 @@ fn is_collectable(
 fn may_agree(cx: &mut Context, item: &GcItem, horizon: Option<Hlc>, is_held: HeldByRegions<'_>) -> bool {
     cx.view.absence.awaited.is_empty()
         && cx.open_writes.of(item.hash).next().is_none()
-        && !is_held(item.namespace, item.hash)
+        && !is_held(item.namespace, item.hash, horizon.is_some())
         && cx.replica.may_promise(item.namespace, item.hash, horizon.is_some())
 }
 

@@ -11,6 +11,7 @@ use super::full_sync::{Part, Scan};
 use super::{Host, STANDBY};
 use crate::features::Feature;
 use crate::id::{KeyHash, NamespaceId};
+use crate::limits;
 use crate::namespace::SendMode;
 use crate::region::{
     LinkStamps, LinkState, LinkedNamespaceStatus, LinkedSettings, Recent, RefusalCause, RefusedEntries, RegionId,
@@ -26,13 +27,18 @@ use std::time::Duration;
 const LAG_HOLDS_TOMBSTONES: Duration = Duration::from_secs(600);
 /// Tombstones stay this long after the lane has caught up. No older value is in flight then.
 const TOMBSTONES_LINGER: Duration = Duration::from_secs(120);
+/// The same two times for an early collection. A batch with an older value is refused after `MESSAGE_AGE_MAX`.
+const LAG_HOLDS_EARLY: Duration = Duration::from_secs(10);
+const EARLY_LINGER: Duration = Duration::from_secs(40);
 /// A scan that found only syncing partitions looks again after this time.
 const SCAN_PAUSE: Duration = Duration::from_millis(250);
 /// One turn frees this many items of a dropped backlog.
 const FREED_AT_ONCE: usize = 1_024;
 
 const _: () =
-    assert!(LAG_HOLDS_TOMBSTONES.as_secs() + TOMBSTONES_LINGER.as_secs() < crate::limits::TOMBSTONE_AGE_MIN.as_secs());
+    assert!(LAG_HOLDS_TOMBSTONES.as_secs() + TOMBSTONES_LINGER.as_secs() < limits::TOMBSTONE_AGE_MIN.as_secs());
+const _: () = assert!(LAG_HOLDS_EARLY.as_secs() + EARLY_LINGER.as_secs() <= limits::LINKED_GARBAGE_AGE_MIN.as_secs());
+const _: () = assert!(limits::MESSAGE_AGE_MAX.as_secs() < EARLY_LINGER.as_secs());
 
 /// See the module.
 #[derive(Debug)]
@@ -77,6 +83,7 @@ pub(super) struct Lane {
     /// The time of the oldest lost item that the requested purge stands for.
     lost_since: Option<Wall>,
     holds_tombstones_until: Mono,
+    holds_early_until: Mono,
 }
 
 impl Lane {
@@ -108,6 +115,7 @@ impl Lane {
             requests: (Hlc(0), Hlc(0)),
             lost_since: None,
             holds_tombstones_until: Mono(0),
+            holds_early_until: Mono(0),
         }
     }
 
@@ -275,7 +283,7 @@ impl Lane {
         let Some(scan) = &mut self.scan else { return };
         self.is_overflowed = false;
         let (step, since) = (scan.step, scan.since);
-        let fits = host.make_room(room.max(Item::bytes_for(&[0; crate::limits::KEY_BYTES_MAX])));
+        let fits = host.make_room(room.max(Item::bytes_for(&[0; limits::KEY_BYTES_MAX])));
         let turn = Turn { is_standby: false, due: now };
         match if fits { scan.next_part(host, self.namespace, room) } else { Part::Waits } {
             Part::Items(items) => {
@@ -348,14 +356,19 @@ impl Lane {
         if !self.is_in_full_sync() {
             self.scanned_since = None;
         }
-        if is_fetching || self.is_in_full_sync() || self.lag(wall) > LAG_HOLDS_TOMBSTONES {
+        let lag = if is_fetching || self.is_in_full_sync() { Duration::MAX } else { self.lag(wall) };
+        if lag > LAG_HOLDS_TOMBSTONES {
             self.holds_tombstones_until = now + TOMBSTONES_LINGER;
+        }
+        if lag > LAG_HOLDS_EARLY {
+            self.holds_early_until = now + EARLY_LINGER;
         }
     }
 
     /// Whether the region may still send a value that the tombstone under this hash covers.
-    pub(super) fn holds_tombstone(&self, now: Mono, hash: KeyHash) -> bool {
-        now < self.holds_tombstones_until || self.is_in_full_sync() || self.backlog.get(hash).is_some()
+    pub(super) fn holds_tombstone(&self, now: Mono, hash: KeyHash, is_early: bool) -> bool {
+        let until = if is_early { self.holds_early_until } else { self.holds_tombstones_until };
+        now < until || self.is_in_full_sync() || self.backlog.get(hash).is_some()
     }
 
     /// Applies a confirmation. The item's later writes are from `since` on.

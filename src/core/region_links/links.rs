@@ -106,9 +106,9 @@ impl Links {
     }
 
     /// Whether a region may still send a value that this tombstone covers.
-    pub(crate) fn holds_tombstone(&self, now: Mono, namespace: NamespaceId, hash: KeyHash) -> bool {
+    pub(crate) fn holds_tombstone(&self, now: Mono, namespace: NamespaceId, hash: KeyHash, is_early: bool) -> bool {
         let mut lanes = self.senders.values().filter_map(|sender| sender.lanes.get(&namespace));
-        lanes.any(|lane| self.fetch.is_open() || lane.holds_tombstone(now, hash))
+        lanes.any(|lane| self.fetch.is_open() || lane.holds_tombstone(now, hash, is_early))
     }
 
     fn lanes(&self) -> impl Iterator<Item = &Lane> {

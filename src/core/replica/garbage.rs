@@ -61,12 +61,11 @@ impl Replica {
     }
 
     /// At most `most` items of a tree's garbage below `horizon`, and the number of records walked to find them.
-    pub(crate) fn garbage(&self, tree: TreeName, horizon: Hlc, most: usize) -> (Vec<GcItem>, usize) {
+    pub(crate) fn garbage(&self, tree: TreeName, horizon: Hlc, wall: Wall, most: usize) -> (Vec<GcItem>, usize) {
         let mut items = Vec::new();
         let walked = self.table.visit_garbage(tree, horizon, |slot, hash, entry_hash| {
-            let namespace =
-                self.namespace_in(slot).filter(|namespace| items.len() < most && !self.is_linked(*namespace));
-            items.extend(namespace.map(|namespace| GcItem { namespace, hash, entry_hash }));
+            let item = self.namespace_in(slot).map(|namespace| GcItem { namespace, hash, entry_hash });
+            items.extend(item.filter(|item| items.len() < most && !self.waits_for_regions(item, wall)));
         });
         (items, walked)
     }
@@ -74,8 +73,16 @@ impl Replica {
     /// Whether exactly this item is held, as garbage below `horizon`.
     pub(crate) fn is_garbage(&self, item: &GcItem, horizon: Hlc, wall: Wall) -> bool {
         let is_garbage = |slot| self.table.is_garbage(slot, item.hash, item.entry_hash, horizon, wall);
-        // Another region may still send a write below the horizon.
-        !self.is_linked(item.namespace) && self.slot(item.namespace).is_some_and(is_garbage)
+        !self.waits_for_regions(item, wall) && self.slot(item.namespace).is_some_and(is_garbage)
+    }
+
+    /// Whether another region may still send a write below the horizon that this garbage covers. Only a volatile
+    /// namespace collects beside its links, because its cache would otherwise fill with lasting ghosts.
+    fn waits_for_regions(&self, item: &GcItem, wall: Wall) -> bool {
+        self.rules(item.namespace).filter(|rules| rules.is_linked).is_some_and(|rules| {
+            let stored_at = self.table.tombstone_stored_at(rules.slot, item.hash).filter(|_| rules.evicts_volatile);
+            stored_at.is_none_or(|at| wall < at + crate::limits::LINKED_GARBAGE_AGE_MIN)
+        })
     }
 
     /// Drops garbage below `horizon` that all owners hold.

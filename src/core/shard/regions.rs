@@ -84,8 +84,10 @@ impl Regions {
     }
 
     /// See `anti_entropy::HeldByRegions`.
-    pub(super) fn holds_tombstone(&self, now: Mono) -> impl Fn(NamespaceId, KeyHash) -> bool {
-        move |namespace, hash| self.links.as_ref().is_some_and(|links| links.holds_tombstone(now, namespace, hash))
+    pub(super) fn holds_tombstone(&self, now: Mono) -> impl Fn(NamespaceId, KeyHash, bool) -> bool {
+        move |namespace, hash, is_early| {
+            self.links.as_ref().is_some_and(|links| links.holds_tombstone(now, namespace, hash, is_early))
+        }
     }
 
     /// See `Shard::with_links`.

@@ -42,6 +42,12 @@ impl Memtable {
         Header::read(record).since(record)
     }
 
+    /// When the version of the tombstone under a hash was stored here; `None` as in `tombstone_since`.
+    pub(crate) fn tombstone_stored_at(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<Wall> {
+        let record = self.entries.log.record(self.entries.find_by_hash(slot, hash)?);
+        Header::read(record).stored_at(record)
+    }
+
     /// Calls `visit` with namespace, key hash and entry hash of a tree's garbage below `horizon`, in namespaces without
     /// eviction. Returns how many records it walked.
     pub(crate) fn visit_garbage(

@@ -305,16 +305,18 @@ impl Header {
     /// When the record became a tombstone here, which gives its age for collection. A value becomes a tombstone at its
     /// expiry.
     pub(super) fn since(&self, record: &[u8]) -> Option<Wall> {
+        let stored = self.stored_at(record)?;
+        let end = self.expires_at(record).filter(|_| !self.is_deleted());
+        Some(end.map_or(stored, |at| stored.max(gone_at(at, crate::merkle::GRACE_MS))))
+    }
+
+    /// When the version of a tombstone was stored here. `None`: it is a value, or it ends by itself.
+    pub(super) fn stored_at(&self, record: &[u8]) -> Option<Wall> {
         if self.is_deleted() {
             return Some(self.offset_wall());
         }
-        if self.shape & SINCE == 0 || !self.is_tombstone() {
-            return None;
-        }
         let before = (self.shape & (HOLD | WIDE)).count_ones() as usize * 8;
-        let stored = Wall(word(record, HEADER as usize + before));
-        let over = self.expires_at(record).map_or(stored, |at| gone_at(at, crate::merkle::GRACE_MS));
-        Some(stored.max(over))
+        (self.shape & SINCE != 0 && self.is_tombstone()).then(|| Wall(word(record, HEADER as usize + before)))
     }
 
     /// The entry in `record`, stamped by `actor`.
