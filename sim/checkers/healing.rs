@@ -9,6 +9,7 @@ use super::{Finding, Invariant, Verdict};
 use crate::record::history::{Event, History, Op};
 use meshwork_core::{
     id::{NodeId, PartitionId},
+    ring::Ring,
     view::View,
 };
 use std::collections::BTreeMap;
@@ -64,22 +65,34 @@ pub fn check(history: &History) -> Verdict {
     if judged == 0 { Verdict::Unknown("no key with an acknowledged write was read") } else { Verdict::Valid }
 }
 
+/// The members of the layout of `ring`. During a transition, `Ring::members` has those of both layouts.
+pub fn members_of(ring: &Ring) -> Vec<NodeId> {
+    let all = ring.owners(PartitionId(0)).iter().copied().chain(ring.fallbacks(PartitionId(0)));
+    all.map(|index| ring.node(index)).collect()
+}
+
 /// Judges a step that a node takes under `view`. `shrinks`: it removes a member without a replacement. `may_serve` says
 /// whether a node that is down may still acknowledge writes.
 pub fn judge_step(view: &View, shrinks: bool, may_serve: impl Fn(NodeId) -> bool) -> Option<String> {
     let ring = view.oldest()?;
     let is_down = |index: &u16| !view.members[usize::from(*index)].up;
     let down: Vec<NodeId> = view.members.iter().filter(|member| !member.up).map(|member| member.node).collect();
-    let (all, up) = (view.members.len(), view.members.len() - down.len());
-    if 2 * up <= all {
-        return Some(format!("only {up} of {all} members are up"));
+    let up = view.members.len() - down.len();
+    for members in view.ring.iter().chain(&view.other_layout).map(|ring| members_of(ring)) {
+        let up = members.iter().filter(|node| !down.contains(node)).count();
+        if 2 * up <= members.len() {
+            return Some(format!("only {up} of {} members are up", members.len()));
+        }
     }
+    // A replaced member does not vote together with the nodes that only the newer layout has.
+    let voters =
+        [members_of(ring), view.members.iter().map(|it| it.node).filter(|it| !view.replaced.contains(it)).collect()];
     if shrinks && up < usize::from(ring.n()) {
         return Some(format!("{up} nodes remain for {} copies", ring.n()));
     }
     for (_, namespace) in view.namespaces.iter() {
         let (name, w) = (&namespace.name, usize::from(namespace.w));
-        if down.iter().filter(|node| may_serve(**node)).count() >= w {
+        if voters.iter().any(|voters| down.iter().filter(|it| voters.contains(it) && may_serve(**it)).count() >= w) {
             return Some(format!("{down:?} may acknowledge writes of {name} among themselves"));
         }
         let lost = |partition| ring.owners(partition).iter().take(namespace.n.into()).filter(|it| is_down(it)).count();

@@ -50,6 +50,45 @@ pub enum Loss {
     Cut { nth: u16, count: u16, is_one_zone: bool, for_ms: u64, spares: u16, crash_ms: Option<u64> },
     /// Machines start or leave, all at once, until `to` of them run. One that stays is cut off for `absent_ms`.
     Resize { to: u16, absent_ms: Option<u64> },
+    /// The oldest machine is killed, and `mishap` meets its replacement at `moment`. `is_full`: the namespace without
+    /// eviction has filled a node's memory before.
+    Disturb { mishap: Mishap, moment: Moment, is_full: bool },
+}
+
+/// A second fault during a replacement. The *heir* is the new node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mishap {
+    /// The heir is killed, and another machine starts.
+    HeirDies,
+    /// The heir crashes, and starts again.
+    HeirRestarts,
+    /// The heir's disk is full, and another machine starts.
+    HeirDiskFull,
+    /// The heir has half the memory, writes fill the mesh, and another machine starts.
+    HeirMemoryFull,
+    /// Another member is killed, and another machine starts. Only five copies are sure to survive that.
+    MemberDies,
+    /// Another member is cut off for 20 s.
+    MemberCutOff,
+    /// The disk of another member is full.
+    MemberDiskFull,
+    /// Writes fill the memory of a node.
+    MemoryFills,
+}
+
+/// A moment of a replacement, as the heir sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Moment {
+    /// It waits as a spare.
+    Waiting,
+    /// It knows the layout that has it.
+    Proposed,
+    /// It copies its partitions.
+    Moving,
+    /// It reads by that layout.
+    Reading,
 }
 
 /// Gives `config` 3 to 9 members, idle machines, two namespaces with majority quorums, and its steps.
@@ -81,7 +120,7 @@ pub(crate) fn configure(seed: u64, config: Config) -> Config {
         ttl_default_ms: None,
         ack: if disks { stream.pick(&[Ack::Mem, Ack::Log, Ack::Fsync]) } else { Ack::Mem },
     };
-    Config {
+    let config = Config {
         nodes,
         zones: stream.pick(&[1, 3, 3]),
         shards: (0..nodes).map(|_| stream.pick(&[1, 1, 1, 2])).collect(),
@@ -100,7 +139,41 @@ pub(crate) fn configure(seed: u64, config: Config) -> Config {
         core: (0..nodes).collect(),
         healing: Some(Healing { members, replace_after_ms, remove_after_ms, fences: stream.chance(500), steps }),
         ..config
+    };
+    if seed % 4 == 3 { with_mishap(stream, config) } else { config }
+}
+
+/// Changes `config` to one replacement with a second fault, among nodes of equal size.
+fn with_mishap(stream: &mut Stream, mut config: Config) -> Config {
+    let mishaps = [
+        Mishap::HeirDies,
+        Mishap::HeirRestarts,
+        Mishap::HeirDiskFull,
+        Mishap::HeirMemoryFull,
+        if config.n >= 5 { Mishap::MemberDies } else { Mishap::HeirDies },
+        Mishap::MemberCutOff,
+        Mishap::MemberDiskFull,
+        Mishap::MemoryFills,
+    ];
+    let mishap = stream.pick(&mishaps);
+    let moment = stream.pick(&[Moment::Waiting, Moment::Proposed, Moment::Moving, Moment::Reading]);
+    let is_full = stream.chance(400);
+    if matches!(mishap, Mishap::HeirDiskFull | Mishap::MemberDiskFull) {
+        (config.disks, config.durable, config.replace_by_name) = (true, true, false);
+        config.spaces[1].ack = stream.pick(&[Ack::Log, Ack::Fsync]);
     }
+    if is_full || matches!(mishap, Mishap::HeirMemoryFull | Mishap::MemoryFills) {
+        // An heir in another zone would move partitions to members that are full.
+        (config.memory, config.zones) = (2 << 20, 1);
+        config.shards.fill(1);
+    }
+    let healing = config.healing.take().map(|healing| Healing {
+        replace_after_ms: Some(stream.between(4_000, 20_000)),
+        remove_after_ms: None,
+        steps: vec![Loss::Disturb { mishap, moment, is_full }],
+        ..healing
+    });
+    Config { healing, ..config }
 }
 
 fn replacement(stream: &mut Stream) -> Loss {

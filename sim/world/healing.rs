@@ -5,7 +5,7 @@ use crate::checkers::Invariant;
 use crate::checkers::healing::{self, AFTER_LOSS, AFTER_OPERATOR, HEALED};
 use crate::rng::{Purpose, Stream};
 use crate::scenario::Site;
-use crate::scenario::healing::{Ending, Healing, Loss};
+use crate::scenario::healing::{Ending, Healing, Loss, Mishap, Moment};
 use crate::scenario::workload::{Action, Op};
 use crate::time::{MS, Time};
 use crate::world::clients::ATTEMPTS;
@@ -23,6 +23,8 @@ const HEALS_WITHIN: Time = 180_000 * MS;
 const READY_WITHIN: Time = 25_000 * MS;
 /// During a long absence, requests come only for this long.
 const REQUESTS_FOR: Time = 60_000 * MS;
+/// So many values have the size of a shard's memory.
+const VALUES_TO_FILL: u64 = 256;
 
 /// The machines of a run.
 #[derive(Debug, Default)]
@@ -34,6 +36,8 @@ pub(crate) struct Fleet {
     /// The nodes whose last process has stopped gracefully.
     stopped: Vec<NodeId>,
     names: u32,
+    /// The values that were written to fill the memory. Their keys follow those of the other requests.
+    fillers: u32,
 }
 
 impl Cluster<'_> {
@@ -115,6 +119,114 @@ impl Cluster<'_> {
                 self.cut_off(absent.as_slice(), None, false);
                 false
             }
+            Loss::Disturb { mishap, moment, is_full } => {
+                self.disturb_replacement(mishap, moment, is_full);
+                false
+            }
+        }
+    }
+
+    /// Replaces the oldest machine. A full disk or memory lasts until the replacement has ended.
+    fn disturb_replacement(&mut self, mishap: Mishap, moment: Moment, is_full: bool) {
+        if is_full {
+            self.fill_memory();
+        }
+        let (members, member) = (self.fleet.running.len(), self.fleet.running[1]);
+        self.end_machine(self.fleet.running[0], Ending::Kill);
+        self.serve_for(2_000 * MS);
+        let Some(heir) = self.idle_machine() else { return };
+        if mishap == Mishap::HeirMemoryFull {
+            self.machines[usize::from(heir)].memory /= 2;
+        }
+        self.add_machine();
+        self.serve_until(heir, moment);
+        match mishap {
+            Mishap::HeirDies => self.end_machine(heir, Ending::Kill),
+            Mishap::MemberDies => self.end_machine(member, Ending::Kill),
+            Mishap::HeirRestarts => {
+                self.kill(heir);
+                self.revive(heir);
+            }
+            Mishap::HeirDiskFull => self.machines[usize::from(heir)].full = 1,
+            Mishap::MemberDiskFull => self.machines[usize::from(member)].full = 1,
+            Mishap::HeirMemoryFull | Mishap::MemoryFills => self.fill_memory(),
+            Mishap::MemberCutOff => {
+                self.cut_off(&[member], None, true);
+                self.serve_for(20_000 * MS);
+                self.cut_off(&[member], None, false);
+            }
+        }
+        let is_unfit = matches!(mishap, Mishap::HeirDiskFull | Mishap::HeirMemoryFull);
+        if is_unfit || matches!(mishap, Mishap::HeirDies | Mishap::MemberDies) {
+            self.serve_for(2_000 * MS);
+            self.add_machine();
+        }
+        self.await_replacement(members);
+        for machine in &mut self.machines {
+            (machine.full, machine.memory) = (0, self.plan.config.memory);
+        }
+        for filler in 0..std::mem::take(&mut self.fleet.fillers) {
+            self.ask(0, request(1, self.plan.config.keys + filler, Action::Delete, self.fleet.running[0]));
+            self.run_until(self.at + 10 * MS);
+        }
+        if is_unfit {
+            self.kill(heir);
+            self.revive(heir);
+        }
+    }
+
+    /// Writes to the namespace without eviction until a node of full size refuses a write.
+    fn fill_memory(&mut self) {
+        let memory = self.plan.config.memory;
+        let is_full = |run: &Self| {
+            let shards = run.live().into_iter().flat_map(|process| &run.processes[process as usize].shards);
+            shards.map(Shard::stats).any(|stats| stats.out_of_memory > 0 && stats.memory_bytes > memory / 2)
+        };
+        let put = Action::Put { size: (memory / VALUES_TO_FILL) as u32, ttl_ms: 0 };
+        while !is_full(self) && u64::from(self.fleet.fillers) < 4 * VALUES_TO_FILL && !self.has_failed() {
+            let machine = self.fleet.running[self.fleet.fillers as usize % self.fleet.running.len()];
+            self.ask(0, request(1, self.plan.config.keys + self.fleet.fillers, put, machine));
+            self.fleet.fillers += 1;
+            self.run_until(self.at + 10 * MS);
+        }
+    }
+
+    /// Runs requests until the node on the machine `heir` has reached `moment`. A node that is too small never does.
+    fn serve_until(&mut self, heir: u16, moment: Moment) {
+        let Some(process) = self.machines[usize::from(heir)].process else { return };
+        for millis in 0..40_000 {
+            let view = &self.processes[process as usize].view;
+            let reads = view.ring.as_ref().is_some_and(|ring| healing::members_of(ring).contains(&view.me));
+            let is_there = match moment {
+                Moment::Waiting => view.ring.is_some(),
+                Moment::Proposed => view.other_layout.is_some(),
+                Moment::Moving => view.moving,
+                Moment::Reading => false,
+            };
+            if is_there || reads || self.has_failed() {
+                return;
+            }
+            if millis * MS % POLL_EVERY == 0 {
+                self.ask_some(POLL_EVERY / REQUEST_EVERY);
+            }
+            self.run_until(self.at + MS);
+        }
+    }
+
+    /// L12: waits until a node has left all layouts with dead members behind, and has `members` again.
+    fn await_replacement(&mut self, members: usize) {
+        let is_replaced = |run: &Self| {
+            let live: Vec<&Process> = run.live().into_iter().map(|process| &run.processes[process as usize]).collect();
+            let is_live = |node: &NodeId| live.iter().any(|running| running.node_id == *node);
+            let mut layouts = live.iter().filter_map(|it| it.view.oldest()).map(|ring| healing::members_of(ring));
+            layouts.any(|layout| layout.len() >= members && layout.iter().all(is_live))
+        };
+        let until = self.at + HEALS_WITHIN;
+        while !is_replaced(self) && !self.has_failed() {
+            if self.at >= until {
+                return self.fail_run(Invariant::L12, format!("a replacement waits:{}", self.describe_nodes()));
+            }
+            self.serve_for(POLL_EVERY);
         }
     }
 
@@ -191,14 +303,7 @@ impl Cluster<'_> {
         let (from, until) = (self.at, self.at + time);
         while self.at < until && !self.has_failed() {
             let slice = POLL_EVERY.min(until - self.at);
-            let stream = &mut Stream::new(self.plan.seed, Purpose::Healing, 1 + self.at);
-            let machines = [&self.fleet.running[..], &self.fleet.leaving].concat();
-            for nth in 0..if self.at < from + REQUESTS_FOR { slice / REQUEST_EVERY } else { 0 } {
-                let put = Action::Put { size: 16, ttl_ms: 0 };
-                let act = stream.pick(&[put, put, Action::Delete, Action::Get]);
-                let (space, key) = (stream.below(2) as u8, stream.below(self.plan.config.keys.into()) as u32);
-                self.ask(nth * REQUEST_EVERY, request(space, key, act, stream.pick(&machines)));
-            }
+            self.ask_some(if self.at < from + REQUESTS_FOR { slice / REQUEST_EVERY } else { 0 });
             self.run_until(self.at + slice);
             for machine in std::mem::take(&mut self.fleet.leaving) {
                 let Some(process) = self.machines[usize::from(machine)].process else { continue };
@@ -206,6 +311,18 @@ impl Cluster<'_> {
                 self.node_call(process, |node, now, out| departure = node.leave(now, out));
                 self.end_machine(machine, if departure == Departure::Leaving { Ending::Leave } else { Ending::Stop });
             }
+        }
+    }
+
+    /// Sends `count` random requests, one in each `REQUEST_EVERY`.
+    fn ask_some(&mut self, count: u64) {
+        let stream = &mut Stream::new(self.plan.seed, Purpose::Healing, 1 + self.at);
+        let machines = [&self.fleet.running[..], &self.fleet.leaving].concat();
+        for nth in 0..count {
+            let put = Action::Put { size: 16, ttl_ms: 0 };
+            let act = stream.pick(&[put, put, Action::Delete, Action::Get]);
+            let (space, key) = (stream.below(2) as u8, stream.below(self.plan.config.keys.into()) as u32);
+            self.ask(nth * REQUEST_EVERY, request(space, key, act, stream.pick(&machines)));
         }
     }
 

@@ -150,6 +150,8 @@ pub(crate) struct Machine {
     pub(crate) starts: u64,
     /// The disk is as the last process left it.
     pub(crate) disk_intact: bool,
+    /// The memory of each shard of its next process.
+    pub(crate) memory: u64,
     /// The number of active faults that stall its disk.
     pub(crate) stalled: u32,
     /// The number of active faults that fill its disk.
@@ -223,6 +225,7 @@ impl<'p> Cluster<'p> {
             identities: 0,
             starts: 0,
             disk_intact: true,
+            memory: config.memory,
             stalled: 0,
             full: 0,
             tier_stalled: 0,
@@ -621,7 +624,7 @@ impl<'p> Cluster<'p> {
         on.process = Some(process);
         let continues = std::mem::replace(&mut on.disk_intact, true) && config.disks;
         self.observer.on_start(node, actor, bound, shards, continues);
-        let mut started = Process::start(machine, settings, config.memory, Some(on.disk.kept()), now, self.at);
+        let mut started = Process::start(machine, settings, on.memory, Some(on.disk.kept()), now, self.at);
         if config.collects_early {
             started.shards.iter_mut().for_each(|shard| shard.set_garbage_max(0));
         }

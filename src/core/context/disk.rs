@@ -50,7 +50,8 @@ impl Context {
 
     /// See `Replica::is_moved_synced`.
     pub(crate) fn is_moved_synced(&mut self, view: &View, out: &mut dyn ShardOutbox) -> bool {
+        let has_received = self.ownership.has_wanted();
         let (replica, mut disk) = self.with_disk(out);
-        replica.is_moved_synced(view, &mut disk)
+        replica.is_moved_synced(view, has_received, &mut disk)
     }
 }

@@ -62,6 +62,8 @@ pub struct NodeFacts<'a> {
     pub healing_waits: Option<&'a str>,
     /// The values that this node could not hand back, and keeps for an operator.
     pub handback_refused: u64,
+    /// The node could not store its partitions, and self-healing went on without it.
+    pub has_stepped_back: bool,
 }
 
 impl NodeFacts<'_> {
@@ -208,6 +210,11 @@ impl NodeFacts<'_> {
     }
 
     fn joining(&self) -> String {
+        if self.has_stepped_back {
+            return "left: its memory or its disk was too full for its partitions, so self-healing went on without it; \
+                    raise its memory.limit or free its disk, and restart it"
+                .to_owned();
+        }
         let own = self.replicated.roles().get(self.config.node).map(|role| role.state);
         if self.replicated.roles().get(self.config.node).is_some_and(|role| role.may_return) {
             return "left: it owns no partitions, and joins again unless it is stopping".to_owned();

@@ -29,6 +29,7 @@ use crate::storage::{LocalCopy, Pin, Put, PutOptions, Reserve};
 use crate::time::{Mono, Wall};
 use crate::value::join::wins;
 use crate::value::{Entry, Hlc, OwnedEntry, Version};
+use crate::view::View;
 use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::{Refusal, ReplicaState, Replicated};
 
@@ -430,10 +431,19 @@ impl Write {
         if is_counted { self.advance(cx, id, out) } else { WriteStep::Wait }
     }
 
+    #[inline]
+    fn verdict(&self, view: &View) -> Verdict {
+        if view.replaced.is_empty() {
+            return self.votes.verdict();
+        }
+        let member = |index: u16| view.members.get(usize::from(index));
+        self.votes.verdict_beside(|index| member(index).is_some_and(|member| view.replaced.contains(&member.node)))
+    }
+
     /// Acts on the current verdict.
     pub(super) fn advance(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) -> WriteStep {
         if self.task.origin != Origin::Nobody {
-            match self.votes.verdict() {
+            match self.verdict(&cx.view) {
                 Verdict::Wait => return WriteStep::Wait,
                 Verdict::Restamp => return self.next_version(cx, id),
                 Verdict::Done(_) if self.is_outdated(cx) && !self.votes.has_lost() => return self.next_version(cx, id),

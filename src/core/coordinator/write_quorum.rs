@@ -362,6 +362,22 @@ impl WriteQuorum {
         (votes, newer, out)
     }
 
+    /// As `verdict`, while some members of the older layout are replaced. Their votes do not add to provisional ones.
+    /// Otherwise a member and its replacement would be a sloppy quorum, and self-healing could not go on without both.
+    #[cold]
+    pub(crate) fn verdict_beside(&self, is_replaced: impl Fn(u16) -> bool) -> Verdict {
+        match self.verdict() {
+            Verdict::Done(outcome) if !self.strict && (outcome.fallbacks > 0 || outcome.superseded) => {
+                let mut others = *self;
+                for at in (0..self.targets.len()).filter(|at| is_replaced(self.targets.member(*at))) {
+                    others.targets.set(at, WriteResponse::Lost);
+                }
+                others.verdict()
+            }
+            verdict => verdict,
+        }
+    }
+
     /// The next step, given the responses so far.
     pub(crate) fn verdict(&self) -> Verdict {
         let (votes_in_other, newer_in_other, out_in_other) = self.tally_other();

@@ -4,7 +4,7 @@
 use super::Node;
 use crate::{
     config::WhenCutOff,
-    control::healing::{self, Obstacle, Situation, Step},
+    control::healing::{self, Obstacle, Position, Situation, Stall, Step},
     control::replicated::Digest,
     features::Feature,
     id::NodeId,
@@ -47,6 +47,9 @@ pub(super) struct Healer {
     steps: u64,
     /// When this process last found each member down after it had been up.
     went_down: BTreeMap<NodeId, Hlc>,
+    stall: Stall,
+    /// This process has stalled, and has left the next layout to other nodes.
+    has_stepped_back: bool,
 }
 
 impl Healer {
@@ -54,6 +57,11 @@ impl Healer {
     pub(super) fn waits(&self, roles: &RoleMap) -> Option<&str> {
         let is_removed = |node: &NodeId| roles.get(*node).is_some_and(|role| role.state == RoleState::Removed);
         self.waits.as_deref().filter(|_| !self.waits_for.iter().any(is_removed))
+    }
+
+    /// Whether this process stays outside of all layouts, because it could not store its partitions.
+    pub(super) fn has_stepped_back(&self) -> bool {
+        self.has_stepped_back
     }
 
     /// The steps that this process has taken.
@@ -75,6 +83,11 @@ impl Node {
             keeps_spares: self.config.healing.replace_after.is_some() && !is_manual,
             is_batched: self.is_batched(now),
             is_filling_with_garbage: self.is_filling_with_garbage(),
+            stall: self
+                .healer
+                .stall
+                .duration()
+                .map(|time| healing::overdue(&self.config.healing, is_manual, false, time)),
         })
     }
 
@@ -102,6 +115,7 @@ impl Node {
         if !self.is_on(Feature::SelfHealing) || self.awaits_identity(now.mono) {
             return;
         }
+        self.observe_stall(now.mono);
         // A node reports its capacity before others count on it.
         if self.stats.unevictable_limit_bytes > 0 {
             let vote = self.vote(now.mono);
@@ -112,13 +126,27 @@ impl Node {
         let is_first = |it: &Situation<'_>| it.live().next() == Some(it.me) && it.is_majority(it.is_up);
         let decides = self.with_situation(now.mono, is_first) && self.fence.is_none();
         self.note_obstacle(next.as_ref().err().cloned(), now.mono, out);
+        if let Ok(Some(step)) = next
+            && (decides || step.is_revision && self.fence.is_none())
+        {
+            self.take_step(step, now, out);
+        }
         if decides {
-            if let Ok(Some(step)) = next {
-                self.take_step(step, now, out);
-            }
             self.dismiss_outsiders(version, now.mono, out);
         }
         self.end_holds(now);
+    }
+
+    fn observe_stall(&mut self, now: Mono) {
+        let (me, layouts) = (self.config.node, self.replicated.layouts());
+        let stage = layouts.stage(me);
+        let is_awaited = layouts.in_transition() && layouts.has_member(me) && stage < Some(Stage::Synced);
+        let layout = layouts.current_name().filter(|_| is_awaited);
+        let next = if stage.is_none() { Stage::Acked } else { Stage::Synced };
+        let awaits_disk = layout.is_some_and(|layout| !self.disk.may_advance(layout, next));
+        let missing = self.reports.values().map(|report| report.missing).sum();
+        let refusals = self.stats.entries_without_room + self.stats.stored_failures;
+        self.healer.stall.observe(layout.map(|layout| Position { layout, stage, missing }), refusals, awaits_disk, now);
     }
 
     /// The step that is due. The safety rules derive rings, so a lasting obstacle is not checked at each tick.
@@ -138,12 +166,13 @@ impl Node {
     pub(super) fn report(&mut self, stopped: bool, vote: Option<Vote>) {
         let me = self.config.node;
         let last = self.replicated.healing().reports.get(&me).filter(|it| it.incarnation == self.incarnation);
+        let capacity = if self.healer.stall.duration().is_some() { 0 } else { self.stats.unevictable_limit_bytes };
         let report = NodeReport {
             incarnation: self.incarnation,
             number: last.map_or(0, |last| last.number),
             stopped: stopped || last.is_some_and(|last| last.stopped),
             fences: self.config.healing.when_cut_off == WhenCutOff::Fence,
-            capacity: steady(last.map(|last| last.capacity), self.stats.unevictable_limit_bytes),
+            capacity: steady(last.map(|last| last.capacity), capacity),
             vote,
         };
         let is_superseded =
@@ -171,7 +200,8 @@ impl Node {
                 it.live().any(|node| node != me && it.vote(node).is_some_and(|it| is_near(&it.down)))
             })
         };
-        if down.is_empty() || !layouts.has_member(me) || !is_near(&down) && !is_asked() {
+        let is_wanted = !down.is_empty() && (is_near(&down) || is_asked());
+        if !layouts.has_member(me) || !is_wanted && !self.with_situation(now, |it| it.has_stalled_member()) {
             return None;
         }
         let receives = layouts.in_transition() && layouts.stage(me) < Some(Stage::Synced);
@@ -201,7 +231,7 @@ impl Node {
     }
 
     fn take_step(&mut self, step: Step, now: Now, out: &mut dyn NodeOutbox) {
-        let Step { removed, roles, layout, skipped, may_have_acked } = step;
+        let Step { removed, roles, layout, skipped, may_have_acked, is_revision } = step;
         let name_of = |node| self.facts().name_of(node);
         let removals = removed
             .iter()
@@ -211,6 +241,7 @@ impl Node {
         self.propose(layout);
         self.unsent |=
             self.replicated.update(|_, layouts| skipped.iter().filter(|node| layouts.skip(**node)).count() > 0);
+        self.healer.has_stepped_back |= is_revision && !self.replicated.layouts().has_member(self.config.node);
         let epoch = self.replicated.layout().map_or(0, |layout| layout.epoch);
         for (node, step) in steps {
             self.note_absence(

@@ -365,6 +365,7 @@ impl Node {
             held_back: self.disk.obstacle(),
             healing_waits: self.healer.waits(self.replicated.roles()),
             handback_refused: self.rejoin.refused(),
+            has_stepped_back: self.healer.has_stepped_back(),
         }
     }
 

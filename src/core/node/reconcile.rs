@@ -132,7 +132,8 @@ impl Node {
         // The rings show whether this process has compared its data with the present layouts.
         let is_current = self.known() == layouts.names().first().copied().zip(layouts.current_name());
         let is_clear = is_current && self.rejoin.is_idle() && !self.replicated.healing().absence(me).is_open();
-        !self.is_departing && is_clear && (role.state == RoleState::Leaving || !layouts.has_member(me))
+        let stays_outside = self.is_departing || self.healer.has_stepped_back();
+        !stays_outside && is_clear && (role.state == RoleState::Leaving || !layouts.has_member(me))
     }
 
     fn update_mesh_time(&mut self, now: Now, out: &mut dyn NodeOutbox) {

@@ -226,7 +226,7 @@ impl Memtable {
         if growth == 0 || self.entries.namespaces[usize::from(slot.0)].is_none_or(|namespace| namespace.evictable) {
             return Ok(());
         }
-        if self.lacks_quota(slot.0, growth) {
+        if self.lacks_quota(slot.0, growth, reserve) {
             return Err(Full::Namespace);
         }
         let held = self.entries.log.class_bytes(Class::Held) - self.entries.log.class_waste(Class::Held)

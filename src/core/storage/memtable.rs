@@ -434,9 +434,9 @@ impl Memtable {
         if u64::from(needed) > self.limit / RECORD_SHARE {
             return Put::TooLarge;
         }
-        if !tombstone && !evictable && self.outgrows_quota(slot, found, needed) {
+        if !tombstone && !evictable && self.outgrows_quota(slot, found, needed, winner.reserve) {
             self.release_expired_for_write(Some(slot.0));
-            if self.outgrows_quota(slot, found, needed) {
+            if self.outgrows_quota(slot, found, needed, winner.reserve) {
                 return Put::OutOfMemory(Full::Namespace);
             }
         }

@@ -127,7 +127,8 @@ impl LocalCopy<'_> {
     }
 }
 
-/// Whether an entry of a namespace without eviction may use the cache reserve (`unevictable`).
+/// Whether an entry of a namespace without eviction may use the cache reserve (`unevictable`), and the reserve
+/// above its quota (`quota`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reserve {
     /// It must leave the reserve free.

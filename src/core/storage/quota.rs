@@ -9,7 +9,7 @@
 //! Counters are evicted only if they crowd out other entries, because an evicted counter silently restarts at 0.
 
 use super::{
-    NAMESPACE_SLOTS_MAX, NamespaceSlot,
+    NAMESPACE_SLOTS_MAX, NamespaceSlot, Reserve,
     eviction::{CleanOutcome, TOMBSTONE_SHARE},
     expiry::PASSED_PER_DROP,
     memtable::Memtable,
@@ -17,6 +17,10 @@ use super::{
     segments::{Class, Handle, handle, namespace_bit},
 };
 use crate::{id::KeyHash, time::Wall, value::Hlc};
+
+/// With `Reserve::Use` a namespace without eviction may exceed its quota by 1/`QUOTA_RESERVE_SHARE`. Full owners hold
+/// slightly different entries, and a new copy must take them all.
+const QUOTA_RESERVE_SHARE: u64 = 10;
 
 /// The settings and statistics of a namespace in the memtable.
 #[derive(Clone, Copy)]
@@ -250,16 +254,23 @@ impl Memtable {
     }
 
     /// As `exceeds_quota`, even if a namespace without eviction evicted all its volatile entries.
-    pub(super) fn lacks_quota(&self, namespace: u16, more: u64) -> bool {
-        self.exceeds_quota(namespace, more)
-            && self.unevictable_part(namespace).is_some_and(|space| space.bytes + more > space.quota)
+    pub(super) fn lacks_quota(&self, namespace: u16, more: u64, reserve: Reserve) -> bool {
+        let above = |quota: u64| if reserve == Reserve::Use { quota / QUOTA_RESERVE_SHARE } else { 0 };
+        let exceeds = |space: Namespace| space.bytes + more > space.quota.saturating_add(above(space.quota));
+        self.exceeds_quota(namespace, more) && self.unevictable_part(namespace).is_some_and(exceeds)
     }
 
     /// Whether replacing `found` with a value of `needed` bytes grows its namespace beyond the quota.
-    pub(super) fn outgrows_quota(&self, slot: NamespaceSlot, found: Option<Handle>, needed: u32) -> bool {
+    pub(super) fn outgrows_quota(
+        &self,
+        slot: NamespaceSlot,
+        found: Option<Handle>,
+        needed: u32,
+        reserve: Reserve,
+    ) -> bool {
         let old = found.map(|handle| Header::read(self.entries.log.record(handle))).filter(|old| !old.is_tombstone());
         let before = old.filter(|old| !self.is_cached(old)).map_or(0, |old| old.needed());
-        needed > before && self.lacks_quota(slot.0, u64::from(needed - before))
+        needed > before && self.lacks_quota(slot.0, u64::from(needed - before), reserve)
     }
 
     /// Whether `more` bytes of tombstones would exceed the limit of a namespace without eviction. Without a quota,

@@ -21,6 +21,9 @@ use crate::time::Wall;
 
 /// The cache reserve is 1/`CACHE_RESERVE_SHARE` of the limit.
 const CACHE_RESERVE_SHARE: u64 = 10;
+/// Without a namespace that evicts, it is 1/`RESYNC_RESERVE_SHARE`. Full owners hold slightly different entries, and a
+/// new copy must take them all.
+const RESYNC_RESERVE_SHARE: u64 = 32;
 /// Above this percentage of a limit, expired values are released in the background.
 const RELEASE_PERCENT: u64 = 50;
 /// Above this percentage a limit counts as nearly reached. Fragmentation can make writes fail from 87 % on.
@@ -135,7 +138,8 @@ impl Memtable {
     /// The bytes that an entry must leave free.
     fn cache_reserve(&self, reserve: Reserve) -> u64 {
         let has_cache = (0..).zip(&self.entries.namespaces).any(|(slot, it)| it.is_some() && self.evicts(slot));
-        let whole = if has_cache && self.has_cache_reserve() { self.limit() / CACHE_RESERVE_SHARE } else { 0 };
+        let share = if has_cache { CACHE_RESERVE_SHARE } else { RESYNC_RESERVE_SHARE };
+        let whole = if self.has_cache_reserve() { self.limit() / share } else { 0 };
         match reserve {
             Reserve::Keep => whole,
             Reserve::Half => whole / 2,
@@ -186,9 +190,9 @@ impl Memtable {
         if self.entries.is_evictable(slot.0) {
             return Ok(());
         }
-        if self.lacks_quota(slot.0, growth + RECORD_OVERHEAD) {
+        if self.lacks_quota(slot.0, growth + RECORD_OVERHEAD, Reserve::Keep) {
             self.release_expired_for_write(Some(slot.0));
-            if self.lacks_quota(slot.0, growth + RECORD_OVERHEAD) {
+            if self.lacks_quota(slot.0, growth + RECORD_OVERHEAD, Reserve::Keep) {
                 return Err(Full::Namespace);
             }
         }

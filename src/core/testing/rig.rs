@@ -232,6 +232,8 @@ pub struct Rig {
     /// Nodes that hear nothing new of layouts.
     pub(crate) deaf: BTreeSet<usize>,
     pub(crate) agreed: bool,
+    /// `View::replaced` of all nodes.
+    pub(crate) replaced: Vec<NodeId>,
     pub(crate) namespaces: Arc<NamespaceTable>,
     pub(crate) hasher: KeyHasher,
     pub(crate) now: Mono,
@@ -304,6 +306,7 @@ impl Rig {
             is_congested: false,
             deaf: BTreeSet::new(),
             agreed: true,
+            replaced: Vec::new(),
             namespaces: Arc::new(namespaces),
             hasher: KeyHasher::new(config.cluster()),
             now: Mono(0),
@@ -529,7 +532,7 @@ impl Rig {
             held: known.held,
             settled: known.settled,
             skipped: Vec::new(),
-            replaced: Vec::new(),
+            replaced: self.replaced.clone(),
             resets: self.resets[node],
             absence: self.absences[node].clone(),
             life: self.life,

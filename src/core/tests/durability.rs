@@ -523,6 +523,20 @@ fn what_moved_here_counts_once_a_disk_that_was_full_has_it() {
     }
 }
 
+#[test]
+fn the_full_disk_of_a_member_that_receives_nothing_holds_up_no_transition() {
+    let namespaces = vec![Namespace { ack: Ack::Log, ..Namespace::new("kept") }];
+    let mut rig = Rig::new(RigConfig { nodes: 4, disks: 4, namespaces, ..RigConfig::default() });
+    rig.relayout(&[A, B, C]);
+    rig.run_for(ROUNDS);
+    rig.set_disk(B, DiskMode::Full);
+    assert_written(&rig.call(A, &put("k", "v")));
+    rig.begin_transition(&[A, B, 3]);
+    rig.begin_moving();
+    rig.wait_until_moved();
+    assert!(rig.stats(B).stored_failures > 0);
+}
+
 /// A comparison that began before a reset had seen as equal what the reset emptied, and made the copy Ready all the
 /// same.
 #[test]

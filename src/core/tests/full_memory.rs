@@ -1,11 +1,14 @@
 //! Answers to clients when memory is full, and writes that a shard still takes.
 
 use super::schedules::{A, B, C, assert_written};
-use crate::testing::{Call, Rig, RigConfig};
+use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::{
     id::NodeId,
     namespace::{Eviction, Namespace},
-    wire::{client::Status, peer::ReplicaState},
+    wire::{
+        client::Status,
+        peer::{PeerMessage, ReplicaState},
+    },
 };
 use std::time::Duration;
 
@@ -69,6 +72,31 @@ fn a_copy_that_resyncs_takes_the_cache_reserve() {
     assert_eq!(rig.syncing(C), 0);
     let stats = rig.stats(C);
     assert!(stats.unevictable_bytes > stats.unevictable_limit_bytes, "{stats:?}");
+}
+
+#[test]
+fn a_new_owner_takes_all_entries_of_full_owners_that_differ() {
+    const NEW: usize = 3;
+    for memory_max in [None, Some(1 << 20)] {
+        let namespaces = vec![Namespace { eviction: Eviction::None, memory_max, ..Namespace::new("kept") }];
+        let mut rig = Rig::new(RigConfig { nodes: 4, memory: MEMORY, namespaces, ..RigConfig::default() });
+        super::transitions::found(&mut rig, &[A, B, C]);
+        rig.set_exchanges(false);
+        rig.set_fate(|from, _, message| match message {
+            PeerMessage::Replicate { .. } if from == B => Fate::Drop,
+            _ => Fate::Deliver,
+        });
+        for key in 0..20 {
+            rig.call(B, &Call::put(format!("only at B {key}"), [7; 4_000]).within("kept"));
+        }
+        let (keys, _) = fill(&mut rig, 4_000);
+        rig.kill(C);
+        rig.all_believe_down(C, true);
+        rig.begin_transition(&[A, B, NEW]);
+        rig.begin_moving();
+        rig.wait_until_moved();
+        assert!(rig.stats(NEW).entries >= u64::from(keys) + 20);
+    }
 }
 
 #[test]

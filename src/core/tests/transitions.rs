@@ -601,3 +601,19 @@ fn a_conditional_write_goes_to_an_owner_that_was_added_during_its_read() {
     assert_written(&rig.wait(ticket));
     assert_eq!(value(&rig.call(C, &get().r(1))), Some("v2"));
 }
+
+/// Self-healing counts on that when it goes on without both.
+#[test]
+fn a_replaced_member_and_its_replacement_are_no_sloppy_quorum() {
+    for (partner, is_quorum) in [(C, false), (A, true)] {
+        let mut rig = six();
+        rig.replaced = vec![crate::testing::rig::node_id(C)];
+        rig.begin_transition(&[A, B, D]);
+        for node in [A, B, C].into_iter().filter(|node| *node != partner) {
+            rig.kill(node);
+            rig.all_believe_down(node, true);
+        }
+        let answer = rig.call(partner, &Call::put("k", "v"));
+        assert_eq!(answer.status == Status::Ok, is_quorum, "{answer:?}");
+    }
+}

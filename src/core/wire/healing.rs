@@ -117,7 +117,7 @@ pub struct NodeReport {
     pub stopped: bool,
     /// The process refuses requests while it has no majority.
     pub fences: bool,
-    /// Bytes that the node can hold in namespaces without eviction.
+    /// Bytes that the node can hold in namespaces without eviction. 0: it has stalled in a transition.
     pub capacity: u64,
     /// Its view of the members that are down. `None`: no step of self-healing is near.
     pub vote: Option<Vote>,

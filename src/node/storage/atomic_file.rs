@@ -13,10 +13,16 @@ use std::{
 
 /// Makes `bytes` the content of the file `name` in `directory`.
 pub(crate) fn replace(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    replace_within(directory, name, bytes, 0)
+}
+
+/// As `replace`, and keeps `space` bytes allocated for the file. Its content can then grow even on a full disk.
+pub(crate) fn replace_within(directory: &Path, name: &str, bytes: &[u8], space: u64) -> io::Result<()> {
     let (path, beside) = (directory.join(name), directory.join(format!("{name}.new")));
     let mut file = File::options().create(true).truncate(false).write(true).open(&beside)?;
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
+    allocate(&file, space);
     file.sync_all()?;
     exchange(&beside, &path)?;
     // The exchange itself is durable once the directory is.
@@ -28,6 +34,17 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)?;
     [from, to].into_iter().filter_map(Path::parent).try_for_each(|directory| File::open(directory)?.sync_all())
 }
+
+/// Allocates blocks without changing the file's length. The content is complete without them, so a failure is no error.
+#[cfg(target_os = "linux")]
+fn allocate(file: &File, space: u64) {
+    if space > 0 {
+        let _ = rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, space);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn allocate(_file: &File, _space: u64) {}
 
 fn exchange(from: &Path, to: &Path) -> io::Result<()> {
     #[cfg(target_os = "linux")]

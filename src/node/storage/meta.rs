@@ -15,6 +15,9 @@ const MAGIC: &[u8; 8] = b"mwmeta1\n";
 const CHECK_BYTES: usize = 32;
 /// A larger file counts as damaged. A thousand namespaces and nodes need a tenth of this.
 const META_BYTES_MAX: u64 = 64 << 20;
+/// The file keeps space for twice its content, in steps of this size. A transition makes the content longer, and waits
+/// until it is stored, also on a full disk.
+const SPACE_STEP: u64 = 256 << 10;
 
 /// The state of the file at the start.
 #[derive(Debug, PartialEq, Eq)]
@@ -62,7 +65,8 @@ impl MetaFile {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         if number > *written {
             let whole = [MAGIC, &blake3::hash(bytes).as_bytes()[..], bytes].concat();
-            super::atomic_file::replace(&self.directory, "mesh.meta", &whole)?;
+            let space = (2 * whole.len() as u64).next_multiple_of(SPACE_STEP);
+            super::atomic_file::replace_within(&self.directory, "mesh.meta", &whole, space)?;
             *written = number;
         }
         Ok(*written)
@@ -113,6 +117,17 @@ mod tests {
         assert_eq!(found, MetaState::Meta(b"three".to_vec()));
         assert_eq!(again.store(1, b"of the next process").unwrap(), 1);
         assert_eq!(MetaFile::open(dir.path()).unwrap().1, MetaState::Meta(b"of the next process".to_vec()));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_next_state_has_disk_space_before_it_is_written() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().unwrap();
+        let (file, _) = MetaFile::open(dir.path()).unwrap();
+        (1..=2).for_each(|number| assert_eq!(file.store(number, b"short").unwrap(), number));
+        let next = std::fs::metadata(dir.path().join("mesh.meta.new")).unwrap();
+        assert!(next.blocks() * 512 >= SPACE_STEP, "{next:?}");
     }
 
     #[test]

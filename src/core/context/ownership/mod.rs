@@ -46,6 +46,8 @@ pub(crate) struct Ownership {
     /// Partitions that came from too few Ready owners, and the layout they came for.
     unsure: BTreeMap<PartitionId, LayoutName>,
     wanted: BTreeMap<PartitionId, Transfer>,
+    /// The last layout for which a partition was wanted.
+    wanted_for: Option<LayoutName>,
     /// How many parts were asked for.
     asks: u64,
     /// Upper bound of the versions written before this node knew the newest layout, or before its last data reset.
@@ -201,6 +203,11 @@ impl Ownership {
         self.wanted.len()
     }
 
+    /// Whether this shard has lacked a partition of the newest layout.
+    pub(crate) fn has_wanted(&self) -> bool {
+        self.pair.is_some_and(|(newest, _)| self.wanted_for == Some(newest))
+    }
+
     /// Applies a new view, which `readiness` must know already. `mine` are the partitions of this shard.
     pub(crate) fn on_view(
         &mut self,
@@ -302,6 +309,7 @@ impl Ownership {
         }
         if lacks && self.unsure.get(&partition).copied() != view.newest().map(|ring| ring.name()) {
             let intact = !self.quorums.iter().any(|(copies, _)| readiness.is_syncing((*copies, partition)));
+            self.wanted_for = view.newest().map(|ring| ring.name());
             let transfer = self.wanted.entry(partition);
             let since = self.asks + 1;
             transfer.or_insert_with(|| Transfer { intact, since, ..Transfer::default() }).intact &= intact;

@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// After a step, namespaces without eviction may take this many percent of a node's capacity.
 const FULL_PERCENT: u64 = 90;
+/// Nodes of equal size report capacities that differ by less than 1/`EQUAL_SHARE`.
+const EQUAL_SHARE: u64 = 20;
 
 /// The fewest owners that hold an acknowledged write, of `owners`. A strict write may ask for just a majority.
 fn acks(namespace: &Namespace, owners: usize) -> usize {
@@ -40,13 +42,13 @@ impl Situation<'_> {
         let absent = self.absent();
         let mut unfenced = absent.clone();
         unfenced.retain(|node| !self.replicated.report(*node).is_some_and(|it| it.stopped || it.fences));
-        if self.are_quorum(unfenced.len()) {
+        if self.are_quorum(self.votes_of(&unfenced)) {
             return Err(Obstacle::MayAcknowledge(unfenced.into_iter().collect()));
         }
         let may_not_know = |node: &&NodeId| !self.has_stopped(**node) && !self.is_overdue(**node, |it| it.fence);
         unfenced.extend(down.iter().filter(may_not_know));
-        step.may_have_acked = self.are_quorum(absent.len());
-        Ok((!self.are_quorum(unfenced.len())).then_some(step))
+        step.may_have_acked = self.are_quorum(self.votes_of(&absent));
+        Ok((!self.are_quorum(self.votes_of(&unfenced))).then_some(step))
     }
 
     /// Checks whether a transition to `next` can complete without the members that are down.
@@ -92,6 +94,17 @@ impl Situation<'_> {
             absence.is_open() && absence.first <= removal.missed
         };
         removal.is_open() && self.down().iter().any(was_down)
+    }
+
+    /// The most votes that a request can get from `nodes`. A member and its replacements have one position, and so one
+    /// vote (`WriteQuorum::verdict_beside`). Versions before 0.2 count each of them.
+    fn votes_of(&self, nodes: &BTreeSet<NodeId>) -> usize {
+        let voter = |node: &NodeId| {
+            let announced = self.replicated.features().announced(*node);
+            let shares_vote = announced.is_some_and(|said| !said.build().version.starts_with("0.1."));
+            self.replicated.roles().get(*node).filter(|_| shares_vote).map(|role| role.token_id).ok_or(*node)
+        };
+        nodes.iter().map(voter).collect::<BTreeSet<Result<NodeId, NodeId>>>().len()
     }
 
     /// Whether this many nodes can acknowledge a write, or answer a strict read that must see all writes.
@@ -143,7 +156,7 @@ impl Situation<'_> {
 
     /// Checks that N nodes remain after the removals, and that those do not empty a zone.
     fn check_removals(&self, step: &Step, next: &Layout) -> Result<(), Obstacle> {
-        let Some(layout) = self.replicated.layout() else { return Ok(()) };
+        let Some(layout) = self.replicated.layouts().active().first() else { return Ok(()) };
         let unreplaced = step.removed.iter().filter(|(_, heir)| heir.is_none());
         for member in unreplaced.filter_map(|(node, _)| layout.member(*node)) {
             let left = next.members.iter().filter(|it| (self.is_up)(it.node)).count();
@@ -158,20 +171,41 @@ impl Situation<'_> {
         Ok(())
     }
 
-    /// Checks that the data that cannot be evicted fits into each node that gains partitions by a removal.
+    /// Checks that the data that cannot be evicted fits into each node that gains partitions by a removal. The data of
+    /// a member fits into a replacement of its size, however full the member was.
     fn check_capacity(&self, step: &Step, next: &Layout) -> Result<(), Obstacle> {
-        let Some(layout) = self.replicated.layout().filter(|_| !step.removed.is_empty()) else { return Ok(()) };
-        let bytes = self.live().filter_map(|node| self.vote(node)).map(|vote| vote.partition_bytes).max().unwrap_or(0);
+        let layout = self.replicated.layouts().active().first();
+        let Some(layout) = layout.filter(|_| !step.removed.is_empty()) else { return Ok(()) };
         let before: BTreeMap<NodeId, u32> = Ring::derive(layout).shares().into_iter().collect();
         let gains = |(node, share): &(NodeId, u32)| (self.is_up)(*node) && before.get(node) < Some(share);
-        let is_too_small = |(node, share): &(NodeId, u32)| {
-            let capacity = self.replicated.report(*node).map_or(0, |report| report.capacity);
-            bytes.saturating_mul(u64::from(*share)) > capacity / 100 * FULL_PERCENT
-                || self.vote(*node).is_some_and(|vote| vote.is_quota_near)
+        let inherits = |node: NodeId, share: &u32| {
+            let mut replaced = step.removed.iter().filter(|(_, heir)| *heir == Some(node));
+            replaced.any(|(old, _)| before.get(old) >= Some(share) && self.is_as_large(node, *old))
         };
+        let is_too_small = |(node, share): &(NodeId, u32)| !inherits(*node, share) && !self.holds(*node, *share);
         match Ring::derive(next).shares().into_iter().filter(gains).find(is_too_small) {
             Some((node, _)) => Err(Obstacle::NoCapacity(node)),
             None => Ok(()),
         }
+    }
+
+    /// See `NodeReport::capacity`.
+    pub(super) fn capacity(&self, node: NodeId) -> Option<u64> {
+        self.replicated.report(node).map(|report| report.capacity)
+    }
+
+    /// Whether `node` can hold as much as `other` could.
+    pub(super) fn is_as_large(&self, node: NodeId, other: NodeId) -> bool {
+        let least = self.capacity(other).map_or(0, |capacity| capacity - capacity / EQUAL_SHARE);
+        self.capacity(node) > Some(least)
+    }
+
+    /// Whether the data of `share` partitions that cannot be evicted leaves free memory at `node`.
+    pub(super) fn holds(&self, node: NodeId, share: u32) -> bool {
+        let bytes = self.live().filter_map(|node| self.vote(node)).map(|vote| vote.partition_bytes).max().unwrap_or(0);
+        let most = self.capacity(node).unwrap_or(0) / 100 * FULL_PERCENT;
+        most > 0
+            && bytes.saturating_mul(u64::from(share)) <= most
+            && !self.vote(node).is_some_and(|it| it.is_quota_near)
     }
 }

@@ -11,9 +11,9 @@ use crate::{
     wire::control::{ControlReply, LayoutChange},
 };
 
-const CAPACITY: u64 = 1 << 30;
+pub(super) const CAPACITY: u64 = 1 << 30;
 
-fn holding(unevictable_bytes: u64) -> ShardStats {
+pub(super) fn holding(unevictable_bytes: u64) -> ShardStats {
     ShardStats { unevictable_bytes, unevictable_limit_bytes: CAPACITY, ..ShardStats::default() }
 }
 
@@ -49,7 +49,7 @@ pub(super) fn removes(config: &mut NodeConfig) {
     config.healing.remove_after = Some(seconds(30));
 }
 
-fn replaces(config: &mut NodeConfig) {
+pub(super) fn replaces(config: &mut NodeConfig) {
     config.healing.replace_after = Some(seconds(30));
 }
 

@@ -5,6 +5,7 @@ mod disks;
 mod healing;
 mod membership;
 mod removed_nodes;
+mod replacements;
 mod restarts;
 mod returns;
 mod skip_dead;

@@ -495,8 +495,11 @@ impl Replica {
 
     /// Whether all data transferred here for the newest layout is synced. The former owners rely on that when they drop
     /// it. Call it once the transfer is complete. The first call writes a barrier.
-    pub(crate) fn is_moved_synced(&mut self, view: &View, disk: &mut Disk<'_>) -> bool {
-        let synced = self.check_transfer_synced(view, disk);
+    ///
+    /// A shard that has received nothing, and has synced its last resync, needs no barrier. So its full disk holds up
+    /// no transition.
+    pub(crate) fn is_moved_synced(&mut self, view: &View, has_received: bool, disk: &mut Disk<'_>) -> bool {
+        let synced = !has_received && self.durable.is_whole() || self.check_transfer_synced(view, disk);
         self.durable.unsynced = !synced;
         synced
     }

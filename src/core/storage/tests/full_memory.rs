@@ -135,6 +135,19 @@ fn namespaces_that_evict_keep_a_tenth_unless_that_is_off_and_stored_records_take
 }
 
 #[test]
+fn without_a_cache_a_small_reserve_stays_for_a_copy_that_resyncs() {
+    let mut table = memtable(8 << 20);
+    table.namespace(CACHE, false, 3);
+    let keys = fill(&mut table, KEPT, 1_000);
+    assert!(table.accounted() > table.limit() / 100 * 95);
+    let moved = entry(1_000, Body::Value(&[7; 1_000]));
+    for key in 0..keys / 50 {
+        let (hash, reserve) = (KeyHash(Rng::new(key).next()), crate::storage::Reserve::Use.into());
+        assert_eq!(table.put(Wall(1_000), KEPT, hash, &key.to_le_bytes(), &moved, reserve), APPLIED);
+    }
+}
+
+#[test]
 fn the_warning_comes_before_the_first_refusal() {
     for size in [0, 100, 5_000, 9_000, 40_000] {
         let mut table = memtable(2 << 20);
