@@ -55,8 +55,12 @@ pub(crate) async fn ask_one(mesh: &Mesh, member: &MemberStatus) -> Result<NodeSt
 /// Whether `wanted` is the member's name, or its id as tables or JSON show it.
 #[must_use]
 pub fn is_called(member: &MemberStatus, wanted: &str) -> bool {
+    has_name_or_id(member.node, &member.name, wanted)
+}
+
+pub(crate) fn has_name_or_id(node: NodeId, name: &str, wanted: &str) -> bool {
     let id = wanted.to_ascii_lowercase();
-    member.name == wanted || member.node.to_string() == id || format!("{:032x}", member.node.0) == id
+    name == wanted || node.to_string() == id || format!("{:032x}", node.0) == id
 }
 
 /// Finds a node by name or id, ignoring removed nodes.

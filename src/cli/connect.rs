@@ -8,6 +8,7 @@ use crate::error::{Exit, Failure};
 use meshwork_client::{
     Builder, ClientControl, ControlReply, Error, ErrorKind, LocalLink, Mesh, Namespace, Profile, Tls, Zone,
 };
+use meshwork_core::mesh_settings::Certificate;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -20,6 +21,12 @@ const LAYOUT_POLL: Duration = Duration::from_millis(20);
 /// Connects to the mesh that `args` name.
 pub(crate) async fn connect(args: &ClientArgs) -> Result<Mesh, Failure> {
     Connector::new(args, Profile::default())?.connect().await
+}
+
+/// The certificate with which `connect` connects.
+pub(crate) fn own_certificate(args: &ClientArgs) -> Result<Certificate, Failure> {
+    let read = meshwork_transport::read_certificate(&context::resolve(args)?.cert);
+    Ok(read.map_err(|error| Failure::new(Exit::Failed, error))?.1)
 }
 
 /// The namespace of a command: `given`, else the one to which the mesh maps database 0, else `default`.

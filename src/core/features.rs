@@ -86,11 +86,13 @@ pub enum Feature {
     /// Control state travels as changes, and operators may change the mesh settings. Other nodes get the whole state,
     /// and would ignore those settings.
     StateChanges,
+    /// The mesh settings have the certificates of nodes, and revoked ones. Other nodes would accept those.
+    Revocations,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -115,6 +117,7 @@ impl Feature {
         Self::Refills,
         Self::ReadLeases,
         Self::StateChanges,
+        Self::Revocations,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -144,6 +147,7 @@ impl Feature {
             Self::Refills => "refills",
             Self::ReadLeases => "read-leases",
             Self::StateChanges => "state-changes",
+            Self::Revocations => "revocations",
         }
     }
 
@@ -432,6 +436,7 @@ mod tests {
             "refills",
             "regions",
             "retired-flushes",
+            "revocations",
             "self-healing",
             "state-changes",
             "streams",

@@ -89,7 +89,7 @@ impl std::fmt::Display for Fence {
             Self::NoMajority => f.write_str(
                 "this node reaches no majority of the members, and cluster.when_cut_off is \"fence\": ask another node",
             ),
-            Self::Removed => f.write_str("this node was removed from the mesh: to rejoin, empty its node.data_dir and start it again"),
+            Self::Removed => f.write_str("this node was removed from the mesh: to rejoin, empty its node.data_dir and start it again, with a new certificate if `meshwork cert list` shows its own as revoked"),
         }
     }
 }

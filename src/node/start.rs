@@ -188,7 +188,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
     };
     let clocks = Clocks::start();
     let now = clocks.now();
-    let node = meshwork_core::node::Node::new(node_config, now);
+    let mut node = meshwork_core::node::Node::new(node_config, now);
+    node.set_certificate(certificate.certificate().clone());
     let addresses = Addresses {
         listen,
         advertise,

@@ -2,13 +2,14 @@
 //!
 //! Keys are ECDSA P-256. A certificate has one URI name, `meshwork://CLUSTER/ROLE/NAME`. Node certificates are valid
 //! for servers and clients, all others only for clients. A CA is a directory with `ca.pem` and `ca.key`. Keys get mode
-//! 0600, and no file is ever overwritten, because a lost CA key cannot be recreated. There is no revocation; use short
-//! validity periods and reloading instead.
+//! 0600, and no file is ever overwritten, because a lost CA key cannot be recreated. The mesh keeps the revocations
+//! (`meshwork_core::mesh_settings`).
 
 #[cfg(feature = "web")]
 pub mod issuer;
 
-use crate::identity::{BadName, PeerIdentity, Role, cluster_ids, id_name};
+use crate::identity::{BACKDATED, BadName, PeerIdentity, Role, cluster_ids, id_name, summary};
+use meshwork_core::mesh_settings::Certificate;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData, SanType, SubjectPublicKeyInfo,
@@ -24,9 +25,6 @@ use x509_parser::extensions::GeneralName;
 
 /// How long an authority is valid: ten years.
 pub const AUTHORITY_DAYS: i64 = 3650;
-
-/// New certificates are backdated, so that machines with slow clocks accept them at once.
-const BACKDATED: Duration = Duration::from_secs(3600);
 
 /// Why a certificate could not be issued, read or written.
 #[derive(Debug, thiserror::Error)]
@@ -292,6 +290,8 @@ impl NewKey {
 pub struct SignedCertificate {
     /// The holder.
     pub identity: PeerIdentity,
+    /// Its summary, for revocations.
+    pub summary: Certificate,
     /// Its host names and IP addresses.
     pub hosts: Vec<String>,
     /// The `SubjectPublicKeyInfo` in DER.
@@ -317,8 +317,10 @@ impl SignedCertificate {
             _ => None,
         };
         let time = |seconds: i64| Some(UNIX_EPOCH + Duration::from_secs(seconds.try_into().ok()?));
+        let (identity, summary) = summary::of(der)?;
         Some(Self {
-            identity: PeerIdentity::of(der)?,
+            identity,
+            summary,
             hosts: parsed.subject_alternative_name().ok()??.value.general_names.iter().filter_map(host).collect(),
             public_key: parsed.public_key().raw.to_vec(),
             issued: time(parsed.validity().not_before.timestamp())? + BACKDATED,

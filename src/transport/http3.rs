@@ -4,9 +4,10 @@
 
 use crate::{
     error::EndpointError,
-    identity::{Identity, PeerIdentity},
+    identity::{Identity, PeerIdentity, summary},
     tls,
 };
+use meshwork_core::mesh_settings::Certificate;
 use quinn::{TransportConfig, VarInt, crypto::rustls::QuicServerConfig};
 use rustls_pki_types::CertificateDer;
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
@@ -61,8 +62,14 @@ impl fmt::Debug for Http3Endpoint {
 /// The holder of the certificate that the caller showed, if it showed one.
 #[must_use]
 pub fn web_holder(connection: &quinn::Connection) -> Option<PeerIdentity> {
+    Some(web_certificate(connection)?.0)
+}
+
+/// As [`web_holder`], with the summary of the certificate.
+#[must_use]
+pub fn web_certificate(connection: &quinn::Connection) -> Option<(PeerIdentity, Certificate)> {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    PeerIdentity::of(chain.first()?)
+    summary::of(chain.first()?)
 }
 
 fn config(identity: &Identity, silence: Duration) -> Result<quinn::ServerConfig, EndpointError> {

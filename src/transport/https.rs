@@ -4,9 +4,10 @@
 
 use crate::{
     error::EndpointError,
-    identity::{Identity, PeerIdentity},
+    identity::{Identity, PeerIdentity, summary},
     tls,
 };
+use meshwork_core::mesh_settings::Certificate;
 use std::{fmt, io, pin::Pin, sync::Arc};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -61,6 +62,11 @@ pub fn https_client_config(identity: &Identity) -> Result<rustls::ClientConfig, 
     let mut config = config.map_err(|error| EndpointError::Tls(error.to_string()))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
+}
+
+/// The summary of the client's certificate, if it has shown one.
+pub fn client_certificate(stream: &HttpsStream) -> Option<Certificate> {
+    Some(summary::of(stream.get_ref().1.peer_certificates()?.first()?)?.1)
 }
 
 /// Why a handshake of an [`HttpsAcceptor`] failed.

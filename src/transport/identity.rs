@@ -5,8 +5,10 @@
 //! the first handshake. `certificate.rs` issues certificates, `tls.rs` verifies peers, and `reload.rs` watches the
 //! files.
 
+pub(crate) mod summary;
+
 use crate::{pem, refusal::rfc3339};
-use meshwork_core::id::ClusterId;
+use meshwork_core::{id::ClusterId, mesh_settings::Certificate};
 use rustls::{RootCertStore, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use std::{
@@ -23,6 +25,9 @@ pub const NAME_BYTES_MAX: usize = 64;
 
 /// A certificate that ends within this time is to be renewed: nodes log it, and `check` warns.
 pub const RENEW_WITHIN: Duration = Duration::from_secs(14 * 86_400);
+
+/// New certificates are backdated, so that machines with slow clocks accept them at once.
+pub(crate) const BACKDATED: Duration = Duration::from_secs(3600);
 
 /// The rights of a certificate's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -234,6 +239,7 @@ struct Loaded {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     own: PeerIdentity,
+    certificate: Certificate,
     clusters: Vec<ClusterId>,
     expires_at: SystemTime,
 }
@@ -301,7 +307,8 @@ impl Identity {
             Err(e) => return Err(unusable(&names.cert, e)),
         }
 
-        let own = PeerIdentity::of(&chain[0]).ok_or_else(|| IdentityError::NoName { path: names.cert.clone() })?;
+        let (own, certificate) =
+            summary::of(&chain[0]).ok_or_else(|| IdentityError::NoName { path: names.cert.clone() })?;
         let leaf = EndEntityCert::try_from(&chain[0]).map_err(|e| unusable(&names.cert, e))?;
         let verify = |at: SystemTime, usage: KeyUsage| {
             let at = UnixTime::since_unix_epoch(at.duration_since(UNIX_EPOCH).unwrap_or_default());
@@ -325,12 +332,18 @@ impl Identity {
             authorities.iter().filter(signed).map(end_of).max().map_or(expires_at, |end| end.min(expires_at));
 
         let clusters = cluster_ids(&own.cluster, &authorities);
-        Ok(Self(Arc::new(Loaded { roots: Arc::new(roots), chain, key, own, clusters, expires_at })))
+        Ok(Self(Arc::new(Loaded { roots: Arc::new(roots), chain, key, own, certificate, clusters, expires_at })))
     }
 
     /// The name in the own certificate.
     pub fn own(&self) -> &PeerIdentity {
         &self.0.own
+    }
+
+    /// The summary of the own certificate, for revocations.
+    #[doc(hidden)]
+    pub fn certificate(&self) -> &Certificate {
+        &self.0.certificate
     }
 
     /// The cluster id that a CA carries. If none does, it is derived from the cluster's name and the first CA's public

@@ -68,9 +68,17 @@ pub use endpoint::{Endpoint, Incoming, OPENING_CODE, SocketReport};
 pub use error::{EndpointError, LinkError};
 pub use frames::{FrameError, FrameLimits, FrameReader, Frames};
 #[cfg(feature = "http3")]
+#[doc(hidden)]
+pub use http3::web_certificate;
+#[cfg(feature = "http3")]
 pub use http3::{Http3Endpoint, web_holder};
 #[cfg(feature = "web")]
+#[doc(hidden)]
+pub use https::client_certificate;
+#[cfg(feature = "web")]
 pub use https::{HandshakeFailure, HttpsAcceptor, HttpsHandshake, HttpsStream, https_client_config};
+#[doc(hidden)]
+pub use identity::summary::read_certificate;
 pub use identity::{BadName, Identity, IdentityError, NAME_BYTES_MAX, PeerIdentity, RENEW_WITHIN, Role, TlsFiles};
 pub use link::{DATAGRAM_BYTES_MAX, DatagramError, Established, Link, LinkStats};
 pub use options::TransportOptions;

@@ -13,11 +13,12 @@ use crate::{
     driver::Connection,
     error::LinkError,
     frames::{FrameError, FrameLimits, FrameReader},
-    identity::PeerIdentity,
+    identity::{PeerIdentity, summary},
     options::TransportOptions,
     outbox::Outbox,
 };
 use bytes::{Bytes, BytesMut};
+use meshwork_core::mesh_settings::Certificate;
 use quinn_proto::{SendDatagramError, StreamId};
 use rustls_pki_types::CertificateDer;
 use std::{
@@ -53,6 +54,7 @@ pub struct Link(Arc<Inner>);
 struct Inner {
     connection: Connection,
     peer: PeerIdentity,
+    certificate: Certificate,
     limits: FrameLimits,
     small: Arc<Outbox>,
     bulk: Arc<Outbox>,
@@ -145,10 +147,10 @@ impl Link {
         bulk: StreamId,
         options: &TransportOptions,
     ) -> Result<Established, LinkError> {
-        let peer = connection
+        let (peer, certificate) = connection
             .inspect(|it| it.crypto_session().peer_identity())
             .and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok())
-            .and_then(|chain| PeerIdentity::of(chain.first()?))
+            .and_then(|chain| summary::of(chain.first()?))
             .ok_or(LinkError::Opening("it showed no certificate"))?;
         let (activity, limits, idle) = (Arc::new(Activity::new()), options.frames, options.idle_timeout);
         let transfers = Arc::new(Activity::new());
@@ -160,6 +162,7 @@ impl Link {
         let inner = Inner {
             connection,
             peer,
+            certificate,
             limits,
             small: small_outbox,
             bulk: bulk_outbox,
@@ -309,6 +312,12 @@ impl Link {
     /// The other side, by its verified certificate.
     pub fn peer(&self) -> &PeerIdentity {
         &self.0.peer
+    }
+
+    /// The summary of the other side's certificate, for revocations.
+    #[doc(hidden)]
+    pub fn certificate(&self) -> &Certificate {
+        &self.0.certificate
     }
 
     /// The peer's address. An IPv4 peer has an IPv4 address, even on a dual-stack socket.

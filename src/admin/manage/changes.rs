@@ -3,6 +3,7 @@
 //! [`prepare`] describes the effect before anything changes. The node that applies the change checks it again, because
 //! the mesh may have changed in between.
 
+use super::certificates::Removal;
 use crate::members::{find, is_called};
 use crate::{Error, rpc};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, MemberStatus, Mesh, NodeId, NodeStatus};
@@ -94,12 +95,13 @@ impl Prepared {
     }
 }
 
-/// Sends a change to the mesh. A node cannot remove itself, so a removal is sent to another member.
+/// Sends a change to the mesh. A node cannot remove itself, so a removal is sent to another member. That
+/// member's first shard also replies before it closes the links of a revoked certificate, which may be the caller's.
 ///
 /// # Errors
 /// As [`Mesh::control`].
 pub async fn send(mesh: &Mesh, change: LayoutChange) -> Result<ControlReply, meshwork_client::Error> {
-    if let LayoutChange::Remove(node) = change
+    if let LayoutChange::Remove(node) | LayoutChange::Replace { old: node, .. } = change
         && let ControlReply::Status(status) = mesh.control(ClientControl::Status).await?
         && let Some(other) =
             status.members.iter().find(|other| other.node != node && other.role == "member" && other.health == "alive")
@@ -126,7 +128,18 @@ async fn ask_for(mesh: &Mesh, change: LayoutChange) -> Result<bool, Error> {
 /// # Errors
 /// No node answered, the node does not exist, or a safety check refuses the change.
 pub async fn prepare(mesh: &Mesh, node: &str, request: ChangeRequest) -> Result<Prepared, Error> {
-    judge(&rpc::status(mesh).await?, node, request)
+    let status = rpc::status(mesh).await?;
+    if matches!(request, ChangeRequest::Remove { .. })
+        && let Some(removal) = Removal::of_dismissed(mesh, &status, node).await?
+    {
+        let effect = format!("{node} is removed permanently, and can no longer return. {}", removal.effect());
+        return Ok(Prepared::new(LayoutChange::Remove(removal.node), effect));
+    }
+    let mut prepared = judge(&status, node, request)?;
+    if let Some(LayoutChange::Remove(node) | LayoutChange::Replace { old: node, .. }) = prepared.change {
+        prepared.effect = format!("{} {}", prepared.effect, Removal::of(mesh, &status, node).await?.effect());
+    }
+    Ok(prepared)
 }
 
 fn member(status: &NodeStatus, node: NodeId) -> Result<&MemberStatus, Error> {

@@ -134,10 +134,19 @@ impl Survey {
     pub async fn apply(&self, mesh: &Mesh, change: SettingsChange) -> Result<(), Error> {
         let request = SettingsRequest::SettingsChange(change);
         let changed = mesh.settings_request(Some(self.coordinator()?.address), request).await?.settings;
+        self.wait_until_stored(mesh, |settings| settings.includes(&changed)).await
+    }
+
+    /// Waits until each node that answered has stored settings that pass `has_change`.
+    pub(super) async fn wait_until_stored(
+        &self,
+        mesh: &Mesh,
+        has_change: impl Fn(&MeshSettings) -> bool,
+    ) -> Result<(), Error> {
         let (mut lacking, begun) = (Vec::from_iter(self.present.iter().map(|(member, _)| member)), Instant::now());
         loop {
             let mut answers = join_all(lacking.iter().map(|member| ask(mesh, member))).await.into_iter();
-            let has_it = |report: SettingsReport| report.stored.unwrap_or(report.settings).includes(&changed);
+            let has_it = |report: SettingsReport| has_change(&report.stored.unwrap_or(report.settings));
             lacking.retain(|_| !answers.next().is_some_and(|answer| answer.is_ok_and(has_it)));
             if lacking.is_empty() {
                 return Ok(());

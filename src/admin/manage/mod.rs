@@ -3,8 +3,9 @@
 //! [`changes`] covers nodes and the layout, [`namespaces`] and [`settings`] cover namespaces, and [`regions`] the
 //! links to other regions. [`invitations`] links two meshes at once, and [`relink`] links a namespace again.
 //! [`duplicates`] refuses a link between two copies of the same data. [`upgrade`] finishes a rolling upgrade.
-//! [`mesh_settings`] and [`tokens`] change the settings that all nodes share.
+//! [`mesh_settings`], [`tokens`] and [`certificates`] change the settings that all nodes share.
 
+pub mod certificates;
 pub mod changes;
 pub mod duplicates;
 pub mod invitations;

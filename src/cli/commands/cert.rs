@@ -1,14 +1,18 @@
-//! `meshwork cert`: creates a cluster's certificate authority, and issues certificates with it.
+//! `meshwork cert`: creates a cluster's certificate authority, and issues certificates with it. `revocation` has the
+//! commands that need a running mesh.
 //!
 //! `init` writes `ca.pem` and `ca.key`. `node`, `client` and `admin` read them, and write `NAME.pem` and `NAME.key`
 //! beside them or under `--out`. No file is ever overwritten, and private keys get mode 0600.
 //! `meshwork_transport::Authority` does the signing.
 
 mod kubernetes;
+mod revocation;
 mod secret_api;
 
+use crate::args::ClientArgs;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
+use crate::runtime::block_on;
 use clap::{Args, Subcommand};
 use meshwork_transport::{Authority, CertificateIssueError, Identity, Role, TlsFiles};
 use serde::Serialize;
@@ -42,6 +46,12 @@ pub(crate) enum CertCommand {
     Client(IssueArgs),
     /// Issue a certificate for an administrator, who may also change the cluster
     Admin(IssueArgs),
+    /// Revoke a certificate at all nodes, and close its connections
+    ///
+    /// A revocation is permanent. The command refuses its own certificate, and one that a member uses.
+    Revoke(revocation::RevokeArgs),
+    /// List the revoked certificates, and those of the nodes
+    List(ClientArgs),
     /// Create the missing secrets of a mesh from inside a Kubernetes pod; the Helm chart runs this
     Kubernetes(kubernetes::KubernetesArgs),
     /// Show the owner of a certificate and the days until it expires
@@ -107,6 +117,8 @@ pub(crate) fn run(command: CertCommand, output: Output) -> Result<(), Failure> {
         CertCommand::Node { issue, host } => write_certificate(Role::Node, &issue, &host, output),
         CertCommand::Client(issue) => write_certificate(Role::Client, &issue, &[], output),
         CertCommand::Admin(issue) => write_certificate(Role::Admin, &issue, &[], output),
+        CertCommand::Revoke(args) => block_on(revocation::revoke(args, output)),
+        CertCommand::List(client) => block_on(revocation::list(client, output)),
         CertCommand::Kubernetes(args) => kubernetes::run(&args, output),
         CertCommand::Show { cert, key, ca } => show(&cert, key, ca, output),
     }

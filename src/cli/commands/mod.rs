@@ -141,7 +141,7 @@ pub(crate) enum Command {
     /// Link this mesh to other regions, and show their lag
     #[command(subcommand)]
     Region(region::RegionCommand),
-    /// Create certificates for nodes, services and administrators
+    /// Create and revoke certificates for nodes, services and administrators
     #[command(subcommand)]
     Cert(cert::CertCommand),
     /// Manage the host names under which TLS clients connect to any node

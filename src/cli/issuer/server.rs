@@ -168,6 +168,10 @@ impl Issuer {
                 let old = presented.filter(|old| old.identity.cluster == status.cluster).ok_or_else(|| {
                     IssuerError::refused("the caller has no certificate of this mesh", "join with `meshwork join`")
                 })?;
+                if self.node.link().mesh_settings().settings.certificates().is_revoked(&old.summary) {
+                    let why = format!("the certificate of {} is revoked", old.summary.holder);
+                    return Err(IssuerError::refused(why, "join again with `meshwork join`, in a new directory"));
+                }
                 ledger.check_renewal(&old, &status.members)?;
                 let (name, client_hosts) = (&old.identity.name, hosts::client_hosts(&self.node)?);
                 ledger.hosts_of(name).note(&[], &hosts::removed_hosts(&self.node));

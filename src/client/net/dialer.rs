@@ -20,7 +20,7 @@ use meshwork_core::{
     time::Wall,
     wire::{
         batch::BatchWriter,
-        hello::{Hello, HelloReply, PROTOCOL, Welcome},
+        hello::{Hello, HelloReply, PROTOCOL, REVOKED, Welcome},
         local::LocalLink,
     },
 };
@@ -157,6 +157,10 @@ impl Dialer {
             Ok(HelloReply::Welcome(welcome)) => {
                 let text = format!("the node speaks protocol {}, this client {PROTOCOL}", welcome.protocol);
                 Err(Error::new(ErrorKind::Unsupported, text).at(address).with_hint("upgrade the older side"))
+            }
+            Ok(HelloReply::Refused { reason }) if reason == REVOKED => {
+                let error = Error::new(ErrorKind::Tls, format!("the node refused this client: {reason}"));
+                Err(error.at(address).with_hint("use another certificate: `meshwork cert` issues one"))
             }
             Ok(HelloReply::Refused { reason }) => {
                 Err(Error::new(ErrorKind::Connect, format!("the node refused this client: {reason}")).at(address))

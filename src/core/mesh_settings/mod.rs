@@ -1,8 +1,12 @@
-//! The settings that all nodes share: tokens, the map of Redis databases, and the host names of clients.
+//! The settings that all nodes share: tokens, certificates, the map of Redis databases, and the clients' host names.
 //!
 //! They are part of the replicated state (control/README.md, "Mesh settings"). Each part only moves forward in its own
 //! order, so the join is commutative, associative and idempotent. In particular the end of a token only moves to an
 //! earlier time, and is never forgotten. No concurrent change can therefore undo a revocation.
+
+mod certificates;
+
+pub use certificates::{Certificate, Certificates, KeyId, Revocation};
 
 use crate::{
     id::NodeId,
@@ -64,6 +68,10 @@ pub enum SettingsChange {
     Database(u32, Option<String>),
     /// Adds a host name of clients, or removes it.
     Host(String, bool),
+    /// Revokes certificates.
+    Revoke(Revocation),
+    /// Records the keys of nodes that a linked region has revoked.
+    RevokedInRegion(Vec<KeyId>),
 }
 
 /// The defaults of a mesh that this version has founded. An older mesh has none.
@@ -96,6 +104,9 @@ pub struct MeshSettings {
     guarded: BTreeSet<NodeId>,
     databases: BTreeMap<u32, (Version, Option<String>)>,
     hosts: BTreeMap<String, (Version, bool)>,
+    /// Empty until the feature `revocations` is on. It is then not encoded, so 0.1.4 computes the same digest.
+    #[serde(skip_serializing_if = "Certificates::is_empty")]
+    certificates: Certificates,
 }
 
 /// The namespace that a database has unless a setting maps it.
@@ -202,10 +213,19 @@ impl MeshSettings {
         self.hosts.iter().filter(|(_, (_, is_listed))| !is_listed).map(|(host, _)| host.as_str())
     }
 
+    /// The revoked certificates, and those of the nodes.
+    pub fn certificates(&self) -> &Certificates {
+        &self.certificates
+    }
+
+    pub(crate) fn certificates_mut(&mut self) -> &mut Certificates {
+        &mut self.certificates
+    }
+
     /// The part that every client may see.
     #[must_use]
     pub fn without_tokens(&self) -> Self {
-        Self { grants: BTreeMap::new(), ends: BTreeMap::new(), ..self.clone() }
+        Self { grants: BTreeMap::new(), ends: BTreeMap::new(), certificates: Certificates::default(), ..self.clone() }
     }
 
     /// Applies a change. The wall part of `version` is the present time.
@@ -228,6 +248,8 @@ impl MeshSettings {
                 return Err(format!("the mesh has {HOSTS_MAX} host names, which is the limit: remove one first"));
             }
             SettingsChange::Host(host, is_listed) => set(&mut self.hosts, host, is_listed, version),
+            SettingsChange::Revoke(revocation) => self.certificates.revoke(revocation, version.hlc.wall()),
+            SettingsChange::RevokedInRegion(keys) => self.certificates.add_of_region(keys),
         }
         Ok(())
     }
@@ -282,6 +304,7 @@ impl MeshSettings {
     /// Drops the facts about the nodes that `keep` rejects.
     pub fn retain_nodes(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.guarded.retain(|node| keep(*node));
+        self.certificates.retain_nodes(keep);
     }
 
     /// Merges `theirs`.
@@ -294,6 +317,7 @@ impl MeshSettings {
         self.guarded.extend(&theirs.guarded);
         join_max(&mut self.databases, &theirs.databases);
         join_max(&mut self.hosts, &theirs.hosts);
+        self.certificates.join(&theirs.certificates);
     }
 
     /// Whether these settings have every change that `other` has.
@@ -301,6 +325,7 @@ impl MeshSettings {
         let mut joined = self.clone();
         joined.join(other);
         joined.guarded.clone_from(&self.guarded);
+        joined.certificates.copy_nodes_of(&self.certificates);
         joined == *self
     }
 }

@@ -27,14 +27,19 @@ fn drawn(rng: &mut Rng) -> MeshSettings {
         _ => MeshSettings::founded(defaults, below(2) == 0, (below(2) == 0).then(|| "db0".to_owned())),
     };
     for _ in 0..below(8) {
-        let change = match below(4) {
+        let change = match below(6) {
             0 => tokens(Some(below(4)), &[], 0),
             1 => tokens(Some(below(4)), &[below(4)], below(3).into()),
             2 => SettingsChange::Database(below(2).into(), (below(3) > 0).then(|| below(2).to_string())),
+            3 => SettingsChange::Revoke(Revocation::Key(certificate(below(2), "a", 0))),
+            4 => SettingsChange::Revoke(Revocation::Holder("node/a".to_owned(), Wall(below(3).into()))),
             _ => SettingsChange::Host(below(2).to_string(), below(2) == 0),
         };
         let _ = settings.change(change, at(below(4).into()));
         settings.expire(Wall(below(4).into()));
+    }
+    for _ in 0..below(2) * below(12) {
+        settings.certificates.set_of_node(NodeId(1), certificate(below(3), "a", 0));
     }
     settings
 }
@@ -48,7 +53,9 @@ fn the_join_is_commutative_associative_and_idempotent() {
         assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
         assert_eq!(joined(&a, &a), a);
         assert!(joined(&a, &b).includes(&b));
-        assert_eq!(a.includes(&b), joined(&a, &b) == a);
+        let mut changed = joined(&a, &b);
+        changed.certificates.copy_nodes_of(&a.certificates);
+        assert_eq!(a.includes(&b), changed == a);
         assert_eq!(rmp_serde::from_slice::<MeshSettings>(&rmp_serde::to_vec_named(&a).unwrap()).unwrap(), a);
     }
 }
@@ -90,4 +97,36 @@ fn the_default_value_size_follows_the_memory_of_a_shard() {
     for (memory, most) in [(4, 1), (16, 2), (63, 4), (64, 8), (1 << 20, 8)] {
         assert_eq!(MeshDefaults::fitting(memory << 20).value_max, most << 20, "{memory} MiB");
     }
+}
+
+fn certificate(key: u8, name: &str, issued: u64) -> Certificate {
+    Certificate { key: [key; 32], holder: format!("node/{name}"), issued: Wall(issued) }
+}
+
+#[test]
+fn settings_without_certificates_have_the_fields_of_0_1_4() {
+    let settings = MeshSettings::founded(MeshDefaults::fitting(1 << 30), true, None);
+    let array_of_eight = 0x98;
+    assert_eq!(rmp_serde::to_vec(&settings).unwrap()[0], array_of_eight);
+}
+
+#[test]
+fn a_removal_revokes_only_the_certificates_that_no_other_node_needs() {
+    let [unknown, earlier, last, successor] = [1, 2, 3, 4].map(|key| certificate(key, "a", u64::from(key) * 1000));
+    let (shared, other) = (certificate(5, "*", 1000), certificate(6, "b", 1000));
+    let all = [&unknown, &earlier, &last, &successor, &shared, &other];
+    let revoked = |own: &[&Certificate], name: &str, of_remaining: Option<&Certificate>| {
+        let mut known = Certificates::default();
+        own.iter().for_each(|it| known.set_of_node(NodeId(1), (*it).clone()));
+        of_remaining.into_iter().for_each(|it| known.set_of_node(NodeId(2), it.clone()));
+        let revocations = known.at_removal((NodeId(1), "a"), &[(NodeId(2), name)], Wall(4_500));
+        revocations.into_iter().for_each(|it| known.revoke(it, Wall(4_500)));
+        Vec::from_iter(all.into_iter().filter(|it| known.is_revoked(it)).map(|it| it.key[0]))
+    };
+    assert_eq!(revoked(&[&shared, &earlier, &last], "b", Some(&other)), [1, 2, 3]);
+    assert_eq!(revoked(&[], "b", Some(&other)), [1, 2, 3], "it has died before it recorded one");
+    assert_eq!(revoked(&[&shared], "b", Some(&other)), [0; 0], "a later node may use a wildcard");
+    assert_eq!(revoked(&[&earlier, &last], "a", Some(&last)), [2], "the machine has an empty disk");
+    assert_eq!(revoked(&[&last], "a", None), [0; 0], "its new id has recorded none yet");
+    assert_eq!(revoked(&[&last], "a", Some(&unknown)), [3], "its successor has an older certificate");
 }

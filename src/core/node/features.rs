@@ -100,7 +100,11 @@ impl Node {
                 held.name
             ));
         }
+        let had_revocations = self.is_on(Feature::Revocations);
         let changed = self.replicated.turn_on(&ready.into());
+        if !had_revocations {
+            self.revoke_earlier_removals();
+        }
         self.unsent |= changed;
         Ok(changed)
     }

@@ -12,6 +12,7 @@
 //!
 //! Not here: entries and their transfer. Shards do that, and report their progress (`ShardReport`).
 
+mod certificates;
 mod departure;
 mod features;
 mod healing;
@@ -46,6 +47,7 @@ use crate::features::{Build, Feature, FeatureNames, VERSION};
 use crate::id::{KeyHasher, NodeId};
 use crate::input::NodeInput;
 use crate::membership::{Change, Effects, Identity, Membership};
+use crate::mesh_settings::Certificate;
 use crate::origin::Caller;
 use crate::outbox::{NodeEvent, NodeOutbox, ShardReport};
 use crate::owners;
@@ -102,6 +104,8 @@ pub struct Node {
     lives: lives::Lives,
     /// The state comes from the disk, and no other member has sent its own since.
     may_lack_revocations: bool,
+    /// The certificate that this process presents.
+    certificate: Option<Certificate>,
     /// The node leaves the layout, because its process is about to end.
     is_departing: bool,
     /// After it has resumed an id: the members that were up before, and until when it waits for their links.
@@ -213,6 +217,7 @@ impl Node {
             rejoin,
             lives: lives::Lives::default(),
             may_lack_revocations,
+            certificate: None,
             is_departing: false,
             relinking: None,
             found_new_at: None,

@@ -51,6 +51,7 @@ impl Node {
             self.adopt_layouts(now, out);
             self.follow_first_database();
             self.maintain_settings(now);
+            self.record_certificate();
             self.disseminate(now.mono, out);
             self.persist(now, out);
         }

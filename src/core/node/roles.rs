@@ -58,7 +58,10 @@ impl Node {
                     return Err("it is the last member of the layout: let others join before it is removed".to_owned());
                 }
                 self.note_removal(node, now);
-                self.declare_role(now, node, Role { state: RoleState::Removed, may_return: false, ..role })
+                let removed = Role { state: RoleState::Removed, may_return: false, ..role };
+                let changed = self.declare_role(now, node, removed)?;
+                self.revoke_removed(node, self.clock.wall(now));
+                Ok(changed)
             }
             LayoutChange::Weight(node, weight) => {
                 let role = self.role(node)?;
@@ -139,6 +142,7 @@ impl Node {
             roles.set(new, heir, version) || removed
         });
         self.unsent |= changed;
+        self.revoke_removed(old, self.clock.wall(now));
         Ok(changed)
     }
 

@@ -31,8 +31,12 @@ impl Node {
     ) -> Result<(), String> {
         self.clock.observe(now);
         self.may_change(now)?;
-        if !self.is_on(Feature::StateChanges) {
+        let is_revocation = matches!(change, SettingsChange::Revoke(_) | SettingsChange::RevokedInRegion(_));
+        if !self.is_on(if is_revocation { Feature::Revocations } else { Feature::StateChanges }) {
             return Err("the mesh does not share this setting yet: run `meshwork upgrade finalize`".to_owned());
+        }
+        if let SettingsChange::Revoke(revocation) = &change {
+            self.check_revocation(revocation, self.clock.wall(now))?;
         }
         if let SettingsChange::Database(_, Some(name)) = &change
             && self.replicated.namespaces().get(NamespaceId::of(name)).is_none()
@@ -122,7 +126,7 @@ impl Node {
         self.may_lack_revocations && self.replicated.settings().guards_tokens() && has_peer()
     }
 
-    fn edit_settings(&mut self, edit: impl FnOnce(&mut MeshSettings)) {
+    pub(super) fn edit_settings(&mut self, edit: impl FnOnce(&mut MeshSettings)) {
         let Ok(changed) = self.replicated.update_settings(|settings| {
             edit(settings);
             Ok::<_, Infallible>(())

@@ -251,6 +251,11 @@ impl ControlRig {
         self.call(index, Node::leave)
     }
 
+    /// Gives a process its certificate.
+    pub fn set_certificate(&mut self, index: Index, certificate: crate::mesh_settings::Certificate) {
+        self.processes[index].node.set_certificate(certificate);
+    }
+
     fn call<T>(&mut self, index: Index, work: impl FnOnce(&mut Node, Now, &mut dyn NodeOutbox) -> T) -> T {
         let (now, mut out) = (self.now_of(index), Collected::default());
         let answer = work(&mut self.processes[index].node, now, &mut out);

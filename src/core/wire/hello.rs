@@ -15,6 +15,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 /// The protocol version. A link between different versions is refused with an error message.
 pub const PROTOCOL: u16 = 1;
+/// The reason for the refusal of a revoked certificate. The refused side matches this text, so it must not change.
+pub const REVOKED: &str = "its certificate is revoked";
 
 /// A node's description of itself. Membership also gossips it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

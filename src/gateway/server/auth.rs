@@ -17,7 +17,7 @@ use meshwork_client::{Bytes, Mesh};
 use meshwork_core::{mesh_settings::TokenPort, wire::local::KnownSettings};
 use meshwork_transport::{
     Caller, HandshakeFailure, HttpsAcceptor, HttpsStream, Identity, IdentityWatch, Right, Rights, TlsFiles, TokenFile,
-    TokenHash, Tokens, WATCH_EVERY,
+    TokenHash, Tokens, WATCH_EVERY, client_certificate,
 };
 use std::{
     io,
@@ -26,7 +26,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tokio::net::TcpStream;
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 /// A client has this long to finish the handshake and to log in.
 pub(crate) const LOGIN_WITHIN: Duration = Duration::from_secs(10);
@@ -35,6 +35,8 @@ pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a login waits for a starting node to learn the mesh's tokens, and how often it looks.
 const SETTINGS_WITHIN: Duration = Duration::from_secs(1);
 const SETTINGS_POLL: Duration = Duration::from_millis(5);
+/// A client with a revoked certificate has this long to read its refusal.
+const REFUSAL_WITHIN: Duration = Duration::from_secs(1);
 /// The first byte of a TLS connection (RFC 8446 §5.1: a handshake record).
 const HANDSHAKE: u8 = 0x16;
 
@@ -138,9 +140,10 @@ fn settings_of(mesh: &Mesh) -> Arc<KnownSettings> {
     mesh.local_node().map(|node| node.mesh_settings()).unwrap_or_default()
 }
 
-/// Whether the mesh has revoked the token of a login.
+/// Whether the mesh has revoked the token or the certificate of a login.
 pub(crate) fn is_revoked(mesh: &Mesh, login: &Login) -> bool {
-    !login.holds(|token, _| !settings_of(mesh).settings.is_revoked(&token.id()))
+    let known = settings_of(mesh);
+    !login.holds(|token, _| !known.settings.is_revoked(&token.id())) || login.has_revoked_certificate(&known.settings)
 }
 
 fn acceptor_of(identity: &Identity, allows_tls12: bool) -> Result<HttpsAcceptor, String> {
@@ -158,6 +161,7 @@ pub(crate) struct Authenticator {
     allows_plaintext: bool,
     exposed_tokens: LogLimit,
     wrong_passwords: LogLimit,
+    revoked_certificates: LogLimit,
     /// One limit for each cause, so that a frequent one does not hide the others.
     failed_handshakes: [LogLimit; 4],
 }
@@ -182,6 +186,7 @@ impl Authenticator {
                 allows_plaintext,
                 exposed_tokens,
                 wrong_passwords,
+                revoked_certificates: LogLimit::default(),
                 failed_handshakes,
             },
             watch,
@@ -198,19 +203,24 @@ impl Authenticator {
         }
     }
 
-    /// Closes the connections of revoked tokens, for as long as the gateway runs.
+    /// Closes the connections of revoked tokens and certificates, for as long as the gateway runs.
     pub(crate) async fn close_revoked(&self, mesh: &Mesh) {
         let mut before = self.file_tokens();
         loop {
             tokio::time::sleep(TokenFile::RELOAD_EVERY).await;
             let (now, known) = (self.file_tokens(), settings_of(mesh));
             // One reading of the file is not enough: a program that rewrites it leaves it empty for a moment.
-            self.logins.revoke_invalid(|token, caller| {
+            self.logins.revoke_invalid(&known.settings, |token, caller| {
                 let owner = |file: &Tokens| file.owner_in(&known.settings, TokenPort::Redis, token);
                 [&before, &now].into_iter().any(|file| owner(file).as_ref() == Some(caller))
             });
             before = now;
         }
+    }
+
+    /// Watches the certificate of a new connection for its revocation.
+    pub(crate) fn watch_certificate(&self, login: &Arc<Login>) {
+        self.logins.add_certificate(login);
     }
 
     fn file_tokens(&self) -> Arc<Tokens> {
@@ -308,6 +318,26 @@ impl Authenticator {
         }
     }
 
+    /// Returns the stream, unless its certificate is revoked. The client then gets an error.
+    async fn unless_revoked(&self, mesh: &Mesh, mut stream: ClientStream, peer: SocketAddr) -> Option<ClientStream> {
+        let ClientStream::Tls(tls) = &mut stream else { return Some(stream) };
+        let revoked = client_certificate(tls).filter(|it| settings_of(mesh).settings.certificates().is_revoked(it));
+        let Some(certificate) = revoked else { return Some(stream) };
+        if self.revoked_certificates.allows() {
+            let holder = certificate.holder;
+            tracing::warn!(target: "meshwork::audit", %peer, holder, "a Redis client has a revoked certificate");
+        }
+        let refuse = async {
+            tls.write_all(b"-DENIED this certificate is revoked: use another, or a password without one\r\n").await?;
+            tls.shutdown().await?;
+            // A close with unread requests would reset the connection, and the client could lose the error.
+            tokio::io::copy(tls, &mut tokio::io::sink()).await
+        };
+        // The client may be gone already.
+        let _ = tokio::time::timeout(REFUSAL_WITHIN, refuse).await;
+        None
+    }
+
     /// Finishes the TLS handshake of a client that began one.
     async fn handshake(&self, stream: TcpStream) -> io::Result<(ClientStream, AuthState)> {
         let handshake = self.acceptor.lock().unwrap_or_else(PoisonError::into_inner).accept(stream);
@@ -355,6 +385,7 @@ pub(crate) async fn admit(
         else {
             return Ok(None);
         };
+        let Some(stream) = authenticator.unless_revoked(&shared.mesh, stream, peer).await else { return Ok(None) };
         let auth_state = if auth_state == AuthState::Unauthenticated { newcomer() } else { auth_state };
         return Ok(Some((stream, auth_state)));
     }

@@ -202,7 +202,7 @@ impl Connection {
                     tracing::warn!(
                         target: "meshwork::audit",
                         %peer,
-                        "a Redis client was disconnected: its token was revoked"
+                        "a Redis client was disconnected: its token or certificate was revoked"
                     );
                 }
             }

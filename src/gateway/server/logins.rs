@@ -1,5 +1,6 @@
-//! The connections that logged in with a token, so that they can be closed when the token is revoked.
+//! The connections that have a token or a certificate, so that they can be closed when that is revoked.
 
+use meshwork_core::mesh_settings::{Certificate, MeshSettings};
 use meshwork_transport::{Caller, TokenHash};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::Notify;
@@ -10,6 +11,7 @@ pub(crate) struct Login {
     token: Mutex<Option<Token>>,
     revoked: Notify,
     is_encrypted: bool,
+    certificate: Option<Certificate>,
 }
 
 /// A token, and its name and rights at the time of the login.
@@ -21,8 +23,8 @@ struct Token {
 
 impl Login {
     /// The login of a connection with TLS.
-    pub(crate) fn encrypted() -> Self {
-        Self { is_encrypted: true, ..Self::default() }
+    pub(crate) fn encrypted(certificate: Option<Certificate>) -> Self {
+        Self { is_encrypted: true, certificate, ..Self::default() }
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
@@ -43,13 +45,17 @@ impl Login {
         self.token().as_ref().is_none_or(|token| is_valid(token.hash, &token.caller))
     }
 
-    /// Ends when the token is revoked, or has other rights.
+    pub(crate) fn has_revoked_certificate(&self, mesh: &MeshSettings) -> bool {
+        self.certificate.as_ref().is_some_and(|certificate| mesh.certificates().is_revoked(certificate))
+    }
+
+    /// Ends when the token or the certificate is revoked, or the token has other rights.
     pub(crate) async fn revoked(&self) {
         self.revoked.notified().await;
     }
 }
 
-/// All logins with a token.
+/// All logins with a token or a certificate.
 #[derive(Debug, Default)]
 pub(crate) struct Logins(Mutex<Vec<Weak<Login>>>);
 
@@ -61,17 +67,28 @@ impl Logins {
     /// Records that a connection has logged in with this token.
     pub(crate) fn add(&self, login: &Arc<Login>, token: &str, caller: &Caller) {
         *login.token() = Some(Token { hash: TokenHash::of(token), caller: caller.clone() });
+        self.list(login);
+    }
+
+    /// Records a new connection, if it has a certificate.
+    pub(crate) fn add_certificate(&self, login: &Arc<Login>) {
+        if login.certificate.is_some() {
+            self.list(login);
+        }
+    }
+
+    fn list(&self, login: &Arc<Login>) {
         // Only this list holds weak references, so a connection that logs in again is listed once.
         if Arc::weak_count(login) == 0 {
             self.all().push(Arc::downgrade(login));
         }
     }
 
-    /// Forgets closed connections, and revokes the logins that `is_valid` rejects.
-    pub(crate) fn revoke_invalid(&self, is_valid: impl Fn(TokenHash, &Caller) -> bool) {
+    /// Forgets closed connections, and ends those with a revoked certificate or a token that `is_valid` rejects.
+    pub(crate) fn revoke_invalid(&self, mesh: &MeshSettings, is_valid: impl Fn(TokenHash, &Caller) -> bool) {
         self.all().retain(|login| {
             let Some(login) = login.upgrade() else { return false };
-            if !login.holds(&is_valid) {
+            if !login.holds(&is_valid) || login.has_revoked_certificate(mesh) {
                 login.revoked.notify_one();
             }
             true

@@ -162,7 +162,7 @@ async fn admit_and_serve(
         ClientStream::Plain(stream) => connection.serve(Metered { stream, stats }, 0).await,
         ClientStream::Tls(mut stream) => {
             stream.get_mut().1.set_buffer_limit(Some(TLS_BYTES));
-            connection.set_encrypted();
+            connection.set_encrypted(meshwork_transport::client_certificate(&stream));
             connection.serve(Metered { stream, stats }, TLS_BYTES).await
         }
     }

@@ -94,6 +94,18 @@ impl Authenticator {
         })
     }
 
+    /// The response to a caller with a revoked certificate.
+    pub(super) fn refuse_revoked(&self) -> Response {
+        let refusal = Refusal {
+            status: StatusCode::UNAUTHORIZED,
+            kind: "revoked_certificate",
+            what: "this certificate is revoked",
+            next: "use another certificate, or a token without one",
+        };
+        self.note(&refusal);
+        refusal.into_response()
+    }
+
     /// Counts a rejection, and logs it unless a line was logged recently.
     fn note(&self, refusal: &Refusal) {
         let count = self.refused.fetch_add(1, Ordering::Relaxed) + 1;

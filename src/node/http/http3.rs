@@ -5,6 +5,7 @@
 //! without a response, and a running handler has longer.
 
 use super::memory::{Buffer, HttpBudget};
+use super::revoked::{self, SettingsWatch};
 use super::tls_detect::{Channel, HANDLER_TIMEOUT, IDLE_TIMEOUT, Peer};
 use super::{HttpServer, routes};
 use axum::{
@@ -16,10 +17,11 @@ use axum::{
     response::Response,
 };
 use bytes::{Buf, Bytes};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::OptionFuture, stream};
 use h3::server::RequestResolver;
-use h3_quinn::quinn::Incoming;
-use meshwork_transport::{Http3Endpoint, Identity, web_holder};
+use h3_quinn::quinn::{Connection, Incoming};
+use meshwork_core::wire::hello::REVOKED;
+use meshwork_transport::{Http3Endpoint, Identity, web_certificate};
 use std::{error::Error, net::SocketAddr, sync::Arc};
 use tokio::{
     task::JoinSet,
@@ -72,7 +74,8 @@ pub(super) async fn serve(server: HttpServer) {
                     // All windows together stay near the budget, also if the first connections stay.
                     let share = server.budget.max() / 8 / (connections.len() as u64 + 1);
                     let window = u32::try_from(share).unwrap_or(WINDOW_MAX).clamp(WINDOW_MIN, WINDOW_MAX);
-                    connections.spawn(serve_connection(incoming, routes.clone(), server.budget.clone(), window));
+                    let (budget, mesh) = (server.budget.clone(), server.shared.mesh_settings.subscribe());
+                    connections.spawn(serve_connection(incoming, routes.clone(), budget, window, mesh));
                 }
                 Some(incoming) => incoming.refuse(),
                 None => return,
@@ -92,18 +95,37 @@ pub(super) async fn serve(server: HttpServer) {
     }
 }
 
-/// Answers the requests of one connection.
+/// Completes the handshake, and serves the connection until it ends or its certificate is revoked.
 async fn serve_connection(
     incoming: Incoming,
     routes: Router,
     budget: Arc<HttpBudget>,
     window: u32,
+    mesh: SettingsWatch,
 ) -> Result<(), Ended> {
     let connection = timeout(IDLE_TIMEOUT, incoming.into_future()).await??;
+    let peer = Peer::tls(web_certificate(&connection));
+    let closing = peer.certificate().map(|certificate| revoked::closing(mesh, certificate.clone()));
+    tokio::select! {
+        ended = serve_requests(connection.clone(), peer, routes, budget, window) => ended,
+        Some(()) = OptionFuture::from(closing) => {
+            connection.close(0u32.into(), REVOKED.as_bytes());
+            Ok(())
+        }
+    }
+}
+
+/// Answers the requests of one connection.
+async fn serve_requests(
+    connection: Connection,
+    peer: Peer,
+    routes: Router,
+    budget: Arc<HttpBudget>,
+    window: u32,
+) -> Result<(), Ended> {
     connection.set_receive_window(window.into());
     connection.set_send_window(window.into());
     let mut windows = budget.charge(Buffer::Request);
-    let peer = Peer::tls(web_holder(&connection));
     let mut builder = h3::server::builder();
     builder.max_field_section_size(HEAD_BYTES_MAX);
     let mut accepting = builder.build(h3_quinn::Connection::new(connection)).await?;

@@ -6,9 +6,11 @@
 //! so that a health probe never waits behind idle ones.
 
 use super::memory::{Buffer, Charge, HttpBudget, STUCK_AFTER, UNCOUNTED_BYTES};
+use super::revoked::{self, SettingsWatch};
 use super::tls_detect::{IDLE_TIMEOUT, Peer, Stream};
 use arc_swap::ArcSwap;
 use axum::serve::Listener;
+use futures_util::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
 use meshwork_transport::HttpsAcceptor;
 use std::{
     collections::VecDeque,
@@ -38,11 +40,17 @@ pub(super) struct BoundedListener {
     /// One for each open connection, the oldest first: dropping it closes the connection.
     open: VecDeque<oneshot::Sender<()>>,
     budget: Arc<HttpBudget>,
+    mesh: SettingsWatch,
 }
 
 impl BoundedListener {
-    pub(super) fn new(listener: TcpListener, tls: Arc<ArcSwap<HttpsAcceptor>>, budget: Arc<HttpBudget>) -> Self {
-        Self { listener, tls, open: VecDeque::new(), budget }
+    pub(super) fn new(
+        listener: TcpListener,
+        tls: Arc<ArcSwap<HttpsAcceptor>>,
+        budget: Arc<HttpBudget>,
+        mesh: SettingsWatch,
+    ) -> Self {
+        Self { listener, tls, open: VecDeque::new(), budget, mesh }
     }
 }
 
@@ -63,7 +71,11 @@ impl Listener for BoundedListener {
         let silent = Box::pin(sleep_until(sent + IDLE_TIMEOUT));
         let (budget, charge) = (self.budget.clone(), self.budget.charge(Buffer::Request));
         let (from, received, stuck) = (address, 0, None);
-        (Connection { stream, peer, from, dropped, sent, silent, budget, received, charge, stuck }, address)
+        let (mesh, revoked) = (self.mesh.clone(), None);
+        (
+            Connection { stream, peer, from, dropped, sent, silent, budget, received, charge, stuck, mesh, revoked },
+            address,
+        )
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -88,11 +100,24 @@ pub(super) struct Connection {
     charge: Charge,
     /// Fires if the caller goes on reading nothing.
     stuck: Option<Pin<Box<Sleep>>>,
+    mesh: SettingsWatch,
+    /// Ends when the caller's certificate is revoked. `None`: the caller has shown none so far.
+    revoked: Option<MaybeDone<BoxFuture<'static, ()>>>,
 }
 
 impl Connection {
     pub(super) fn peer(&self) -> &Peer {
         &self.peer
+    }
+
+    /// Fails once the caller's certificate is revoked. That also wakes the task.
+    fn check_certificate(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let Some(certificate) = self.peer.certificate() else { return Ok(()) };
+        let closing = || maybe_done(revoked::closing(self.mesh.clone(), certificate.clone()).boxed());
+        match self.revoked.get_or_insert_with(closing).poll_unpin(context) {
+            Poll::Ready(()) => Err(ErrorKind::PermissionDenied.into()),
+            Poll::Pending => Ok(()),
+        }
     }
 
     /// Called while the socket is not ready. Fails if the connection has timed out or was evicted.
@@ -134,7 +159,9 @@ impl Connection {
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (this, before) = (&mut *self, into.filled().len());
-        match this.stream.poll_read(context, &this.peer, this.from, into) {
+        let read = this.stream.poll_read(context, &this.peer, this.from, into);
+        this.check_certificate(context)?;
+        match read {
             Poll::Pending => this.poll_over(context),
             Poll::Ready(read) => Poll::Ready(read.and_then(|()| this.count_received(into.filled().len() - before))),
         }
@@ -156,6 +183,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         from: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_certificate(context)?;
         let Some(open) = self.stream.open() else { return Poll::Ready(Err(ErrorKind::NotConnected.into())) };
         match open.poll_write_vectored(context, from) {
             Poll::Pending => self.poll_stuck(context),

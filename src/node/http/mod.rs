@@ -2,8 +2,8 @@
 //! (`extra_routes`).
 //!
 //! The server has its own thread and reads only published snapshots, so scrapes and shards never wait for each other.
-//! `listener` and `tls_detect` accept connections, `auth` checks the rights of callers, `memory` counts their buffers,
-//! and `metric_table` lists all metrics.
+//! `listener` and `tls_detect` accept connections, `auth` and `revoked` check the rights of callers, `memory` counts
+//! their buffers, and `metric_table` lists all metrics.
 
 mod auth;
 mod extra_routes;
@@ -17,6 +17,7 @@ mod metrics;
 #[cfg(test)]
 mod reference_tests;
 mod request_metrics;
+mod revoked;
 mod status;
 mod tls_detect;
 
@@ -93,9 +94,11 @@ impl HttpServer {
         #[cfg(feature = "http3")]
         tokio::spawn(http3::serve(self.clone()));
         let routes = routes(self.clone()).into_make_service_with_connect_info::<Peer>();
+        let listener =
+            BoundedListener::new(listener, tls.clone(), self.budget.clone(), self.shared.mesh_settings.subscribe());
         tokio::select! {
             // `serve` never returns, because it retries the listener's errors.
-            _ = axum::serve(BoundedListener::new(listener, tls.clone(), self.budget.clone()), routes).into_future() => {}
+            _ = axum::serve(listener, routes).into_future() => {}
             () = self.until_drained() => {}
             () = self.install_extra_routes() => {}
             () = self.use_renewed(&tls) => {}
@@ -136,7 +139,8 @@ fn routes(server: HttpServer) -> Router {
         .route("/v1/status", get(status::status))
         .fallback(extra_routes::serve)
         .layer(middleware::from_fn_with_state(server.clone(), memory::count))
-        .layer(middleware::from_fn_with_state(server.clone(), auth::pass));
+        .layer(middleware::from_fn_with_state(server.clone(), auth::pass))
+        .layer(middleware::from_fn_with_state(server.clone(), revoked::refuse));
     #[cfg(feature = "http3")]
     let routes = routes.layer(middleware::from_fn_with_state(server.clone(), http3::announce));
     routes.with_state(server)

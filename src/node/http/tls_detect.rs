@@ -3,7 +3,8 @@
 //! A plaintext request from another machine has no rights (`auth`). It still gets a response, which explains the fix.
 
 use axum::{extract::connect_info::Connected, serve::IncomingStream};
-use meshwork_transport::{HttpsAcceptor, HttpsHandshake, HttpsStream, PeerIdentity};
+use meshwork_core::mesh_settings::Certificate;
+use meshwork_transport::{HttpsAcceptor, HttpsHandshake, HttpsStream, PeerIdentity, client_certificate};
 use std::{
     io::{self, ErrorKind},
     net::SocketAddr,
@@ -44,7 +45,7 @@ pub(super) struct Peer(Arc<PeerState>);
 /// The state that a connection's handlers share with its socket.
 #[derive(Debug, Default)]
 struct PeerState {
-    channel: OnceLock<Channel>,
+    channel: OnceLock<(Channel, Option<Certificate>)>,
     handlers: Mutex<Handlers>,
 }
 
@@ -58,20 +59,25 @@ struct Handlers {
 
 impl Peer {
     pub(super) fn channel(&self) -> &Channel {
-        self.0.channel.get().unwrap_or(&Channel::RemotePlain)
+        self.0.channel.get().map_or(&Channel::RemotePlain, |(channel, _)| channel)
+    }
+
+    /// The client certificate, if there is one.
+    pub(super) fn certificate(&self) -> Option<&Certificate> {
+        self.0.channel.get()?.1.as_ref()
     }
 
     /// A caller over QUIC, which always has TLS.
     #[cfg(feature = "http3")]
-    pub(super) fn tls(holder: Option<PeerIdentity>) -> Self {
-        let peer = Self::default();
-        peer.set_channel(Channel::Tls(holder));
+    pub(super) fn tls(shown: Option<(PeerIdentity, Certificate)>) -> Self {
+        let (peer, (holder, certificate)) = (Self::default(), shown.unzip());
+        peer.set_channel(Channel::Tls(holder), certificate);
         peer
     }
 
-    fn set_channel(&self, channel: Channel) {
+    fn set_channel(&self, channel: Channel, certificate: Option<Certificate>) {
         // A connection is opened once.
-        let _ = self.0.channel.set(channel);
+        let _ = self.0.channel.set((channel, certificate));
     }
 
     fn handlers(&self) -> MutexGuard<'_, Handlers> {
@@ -141,7 +147,7 @@ impl Stream {
                 Self::Plain(_) | Self::Tls(_) => return Poll::Ready(Ok(())),
                 Self::Opening(handshake) => {
                     let (stream, holder) = ready!(handshake.as_mut().poll(context))?;
-                    peer.set_channel(Channel::Tls(holder));
+                    peer.set_channel(Channel::Tls(holder), client_certificate(&stream));
                     *self = Self::Tls(Box::new(stream));
                 }
                 Self::Fresh(fresh) => {
@@ -155,7 +161,7 @@ impl Stream {
                         Self::Opening(tls.accept(tcp))
                     } else {
                         let is_local = from.ip().to_canonical().is_loopback();
-                        peer.set_channel(if is_local { Channel::LocalPlain } else { Channel::RemotePlain });
+                        peer.set_channel(if is_local { Channel::LocalPlain } else { Channel::RemotePlain }, None);
                         Self::Plain(tcp)
                     };
                 }

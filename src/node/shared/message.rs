@@ -5,6 +5,7 @@ use bytes::{Bytes, BytesMut};
 use meshwork_core::{
     id::{KeyHash, NodeId},
     input::PeerShard,
+    mesh_settings::KeyId,
     outbox::ShardReport,
     region::RegionReport,
     time::Wall,
@@ -95,6 +96,8 @@ pub(crate) enum WorkerMessage {
     Report(ShardReport),
     /// For shard 0's thread: a shard's news of the links to other regions.
     RegionReport(RegionReport),
+    /// For shard 0's thread: a linked region has revoked these keys of its nodes.
+    RevokedInRegion(Vec<KeyId>),
     /// For shard 0's thread: a program in this process published this frame, to one node or to all.
     Publish { to: Option<NodeId>, frame: Bytes },
     /// For shard 0's thread: watched keys have changed.
@@ -133,6 +136,7 @@ impl Weighted for WorkerMessage {
             | Self::Resumed
             | Self::PeerHello { .. }
             | Self::Report(_)
+            | Self::RevokedInRegion(_)
             | Self::RegionReport(_)
             | Self::Message { .. }
             | Self::Stored { .. }
@@ -173,6 +177,7 @@ impl fmt::Debug for WorkerMessage {
             Self::TierAnswers => "TierAnswers",
             Self::Stored { .. } => "Stored",
             Self::StoreFailed { .. } => "StoreFailed",
+            Self::RevokedInRegion(_) => "RevokedInRegion",
             #[cfg(test)]
             Self::Panic => "Panic",
         };

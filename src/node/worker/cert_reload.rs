@@ -28,6 +28,10 @@ pub(crate) async fn watch(shared: Arc<Shared>, mut watch: IdentityWatch) {
                     own.role,
                     own.name
                 );
+            } else if shared.mesh_settings.borrow().settings.certificates().is_revoked(identity.certificate()) {
+                tracing::warn!(
+                    "the new certificate is revoked, and the old one stays in use: issue another with `meshwork cert node {name}`"
+                );
             } else if identity.is_of(shared.cluster) {
                 shared.set_certificate(&identity);
                 shared.renewed.send_replace(Some(identity));

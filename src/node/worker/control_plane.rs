@@ -201,6 +201,7 @@ impl ControlPlane {
     /// after the resulting effects.
     pub(crate) fn tick(&mut self, now: Now, shared: &Shared, endpoint: &Endpoint) {
         self.predicting.tick(now.mono, &self.node.view(), shared);
+        self.node.set_certificate(endpoint.identity().certificate().clone());
         self.node.handle(now, NodeInput::Stats(shared.stats()), &mut self.effects);
         self.news = true;
         if *shared.departure.borrow() == Some(Departure::Leaving) {

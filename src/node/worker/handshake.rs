@@ -1,9 +1,11 @@
 //! Sets up links: dials peers, and accepts or rejects incoming nodes and clients.
 //!
 //! TLS has already verified the cluster name and the role. The exchange of `Hello` messages checks the protocol
-//! version, the cluster id, and that the certificate covers the node's name. It also checks that the peer is the newest
-//! process of its identity. A rejected peer gets the reason in its `HelloReply`. The node logs each reason at most once
-//! in ten seconds.
+//! version, the cluster id, and that the certificate covers the node's name and is not revoked. It also checks that the
+//! peer is the newest process of its identity. A rejected peer gets the reason in its `HelloReply`. The node logs each
+//! reason at most once in ten seconds.
+
+mod revoked;
 
 use crate::config::placement_text;
 use crate::worker::dials::{DialTarget, Waiting};
@@ -16,7 +18,7 @@ use meshwork_core::{
     input::{PeerShard, ShardInput},
     limits::VALUE_BYTES_MAX,
     time::{Now, Wall},
-    wire::hello::{Hello, HelloReply, NodeHello, PROTOCOL, Welcome},
+    wire::hello::{Hello, HelloReply, NodeHello, PROTOCOL, REVOKED, Welcome},
 };
 use meshwork_transport::{Established, FrameLimits, Incoming, Link, LinkError, Role};
 use std::{net::SocketAddr, time::Duration};
@@ -137,10 +139,17 @@ impl Worker {
         worker_ref: &WorkerRef,
         established: Established,
     ) -> Result<(LinkId, PeerShard), String> {
+        if self.is_revoked(&established.link) {
+            established.link.close(VIOLATION_CODE, REVOKED);
+            return Err(REVOKED.to_owned());
+        }
         let welcome = match HelloReply::from_bytes(&established.hello) {
             Ok(HelloReply::Welcome(welcome)) => *welcome,
             Ok(HelloReply::Refused { reason }) => {
                 established.link.close(VIOLATION_CODE, "refused");
+                if reason == REVOKED {
+                    self.on_own_certificate_revoked();
+                }
                 return Err(format!("it refused this node: {reason}"));
             }
             Err(reason) => {
@@ -250,6 +259,9 @@ impl Worker {
         let refuse = |established: Established, reason: String| Err((established.link, reason));
         if self.stopping {
             return refuse(established, STOPPING.to_owned());
+        }
+        if self.is_revoked(&established.link) {
+            return refuse(established, REVOKED.to_owned());
         }
         let hello = match Hello::from_bytes(&established.hello) {
             Ok(hello) => hello,
@@ -363,7 +375,8 @@ async fn greet(worker_ref: WorkerRef, incoming: Incoming) {
                     return;
                 }
                 Err((link, reason)) => {
-                    worker.log_refusal(now, address, &reason);
+                    let holder = if reason == REVOKED { format!("{}: ", link.peer()) } else { String::new() };
+                    worker.log_refusal(now, address, &(holder + &reason));
                     worker.finish(now, &worker_ref);
                     (link, reason)
                 }

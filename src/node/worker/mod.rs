@@ -58,6 +58,7 @@ use crate::worker::watch::Watchers;
 use bytes::BytesMut;
 use meshwork_core::id::{KeyHash, KeyHasher, NamespaceId};
 use meshwork_core::input::{Caller, ShardInput};
+use meshwork_core::mesh_settings::MeshSettings;
 use meshwork_core::ring::LayoutName;
 use meshwork_core::shard::Shard;
 use meshwork_core::time::{Mono, Now};
@@ -107,6 +108,8 @@ pub(crate) struct Worker {
     /// The layout that is read.
     pub(crate) layout: Option<LayoutName>,
     pub(crate) access: NamespaceAcl,
+    /// The mesh settings of the last view.
+    settings: Arc<MeshSettings>,
     /// Clients that wait for changes to keys.
     pub(crate) waiting: Watchers,
     pub(crate) endpoint: Endpoint,
@@ -152,6 +155,7 @@ impl Worker {
         let mut shard = ShardGuard::new(shared.shards[usize::from(number)].clone(), shard);
         shard.share_hot_keys(shared.hot_keys.clone());
         shard.release();
+        let settings = shared.mesh_settings.borrow().settings.clone();
         Self {
             shard,
             out: Outbox::new(shared, number, memory),
@@ -164,6 +168,7 @@ impl Worker {
             sole_owners: BTreeSet::new(),
             layout: None,
             access: NamespaceAcl::default(),
+            settings,
             waiting: Watchers::default(),
             endpoint,
             violation_log: LogRateLimiter::default(),
@@ -327,6 +332,7 @@ impl Worker {
             WorkerMessage::Resumed => self.close_links_of_earlier_id(now),
             WorkerMessage::Report(report) => self.on_report(now, report),
             WorkerMessage::RegionReport(report) => self.on_region_report(now, report),
+            WorkerMessage::RevokedInRegion(keys) => self.on_revoked_in_region(now, keys),
             WorkerMessage::Message { to, frame } => {
                 self.out.send_to_peer(to, None, |buffer| buffer.extend_from_slice(&frame))
             }
@@ -391,6 +397,7 @@ impl Worker {
         view.members.iter().filter(|member| member.up).for_each(|member| self.out.dials.forget_failures(member.node));
         self.out.request_stats.set_namespaces(&view.namespaces);
         self.shard.request_stats().set_namespaces(&view.namespaces);
+        self.close_revoked_links(now, &view.settings);
         self.update_regions(now, &view);
         self.shard.handle(now, ShardInput::View(view), &mut self.out);
     }

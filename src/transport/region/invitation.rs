@@ -8,12 +8,12 @@
 use super::{RegionTrust, RegionVerifier};
 use crate::tls::signatures::verify_handshake_signatures;
 use crate::{
-    identity::{Identity, PeerIdentity, Role},
+    identity::{Identity, Role, summary},
     options::TransportOptions,
     refusal::{RefusalReason, TlsRefusal, rfc3339},
     tls,
 };
-use meshwork_core::{namespace::Namespace, region::Region, time::Wall};
+use meshwork_core::{mesh_settings::Certificate, namespace::Namespace, region::Region, time::Wall};
 use rustls::{
     DistinguishedName,
     crypto::{WebPkiSupportedAlgorithms, aws_lc_rs},
@@ -164,6 +164,8 @@ pub struct VerifiedInvitation {
     pub terms: Terms,
     /// The name in the signer's certificate.
     pub signer: String,
+    /// The summary of that certificate. The node must check that it is not revoked.
+    pub certificate: Certificate,
 }
 
 /// Verifies the invitation of one handshake. The dialer's own certificate proves nothing: its authority is unknown.
@@ -198,8 +200,8 @@ impl InvitationVerifier {
         if terms.expires > terms.issued.min(self.mesh_time + CLOCK_TOLERANCE) + TTL_MAX {
             return Err(refusal("it is valid for more than 24 hours"));
         }
-        let signer = PeerIdentity::of(signer).map(|signer| signer.name).unwrap_or_default();
-        Ok(VerifiedInvitation { terms, signer })
+        let (signer, certificate) = summary::of(signer).ok_or_else(|| refusal("its signer has no name"))?;
+        Ok(VerifiedInvitation { terms, signer: signer.name, certificate })
     }
 }
 

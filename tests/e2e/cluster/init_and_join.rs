@@ -295,15 +295,23 @@ fn three_commands_make_a_mesh_that_renews_its_certificates_and_serves_without_th
         assert_eq!((new.identity, new.hosts, new.public_key), (old.identity, old.hosts, old.public_key));
     }
 
-    // A removed node keeps a valid certificate. Here it runs as a mesh of its own, and asks for a new one.
+    // The removal revokes the key, and so its renewed certificate. Here the node runs apart, and asks for a new one.
     third.kill();
     let name = c.age_certificate(&authority).identity.name;
     a.run(&format!("node remove {name} --force")).done();
     a.until("status", |out| out.contains("removed") || !out.contains(&name));
+    fs::remove_file(c.file("members")).unwrap();
     let apart = "--set node.data_dir= --set transport.seeds= --set transport.listen=127.0.0.1:7500";
     let removed = c.start(&format!("serve --config {} {apart}", c.file("meshwork.toml").display()));
-    wait_until("the refusal", || removed.said().contains("is not a member of the mesh"));
+    wait_until("the refusal", || removed.said().contains(&format!("of node/{name} is revoked")));
     assert!(!c.has_fresh_certificate());
+
+    // The machine joins again with a new token, and gets its former name.
+    drop(removed);
+    fs::remove_dir_all(c.file("")).unwrap();
+    let line = a.run("token join -o json").done().json();
+    let _again = c.start(&format!("{} --name {name}", line["command"].as_str().unwrap()));
+    a.until("check rollout", |out| out.contains("all 3 members"));
 }
 
 #[test]

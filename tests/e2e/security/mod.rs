@@ -8,6 +8,7 @@ mod guarded;
 mod malformed_input;
 mod outputs;
 mod redis_operations;
+mod revocation;
 mod rights;
 mod rotation;
 mod tls;

@@ -9,6 +9,7 @@ use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::{connect, dry_run};
 use clap::Subcommand;
+use meshwork_admin::manage::certificates::Removal;
 use meshwork_admin::manage::changes::{ChangeRequest, Changed};
 use meshwork_admin::members::{find, is_called};
 use meshwork_client::{ClientControl, ControlReply, Mesh, NodeStatus};
@@ -30,6 +31,7 @@ const IDLE_POLLS: u32 = 24;
 const LEFT_IDLE_POLLS: u32 = 3;
 /// After this time, clients that follow the layout have moved to other nodes.
 const CLIENTS_MOVED_AFTER: Duration = Duration::from_secs(15);
+const OWN_REVOKED: &str = "run `meshwork plan show` on another machine, because this one has lost its rights";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -60,7 +62,9 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         client: ChangeArgs,
     },
-    /// Remove a lost node permanently; other nodes rebuild its copies
+    /// Remove a lost node permanently, and revoke its certificate; other nodes rebuild its copies
+    ///
+    /// A certificate that other nodes use, or one for the name '*', stays valid.
     Remove {
         /// The node's name or id
         node: String,
@@ -73,7 +77,7 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         client: ChangeArgs,
     },
-    /// Give the partitions of a lost node to a new node
+    /// Give the partitions of a lost node to a new node, and revoke the lost node's certificate
     Replace {
         /// Name or id of the lost node
         old: String,
@@ -107,18 +111,23 @@ pub(crate) async fn run(command: NodeCommand, output: Output) -> Result<(), Fail
         }
         NodeCommand::Remove { node, wait, force, client } => {
             let mesh = connect::connect(&client).await?;
-            let Some(node) = find_lost(&mesh, &node, force, output).await? else {
-                return report_removal(false, 0, "it was removed already", output);
+            let Some(removal) = find_removal(&mesh, &node, force, output).await? else {
+                return report_removal(false, 0, None, "it was removed already", output);
             };
+            let (node, is_own) = (removal.node, revokes_own(&removal, &client, wait)?);
             let changed = ask_change(&mesh, LayoutChange::Remove(node)).await?;
+            if is_own {
+                return report_removal(changed, 0, Some(&removal), OWN_REVOKED, output);
+            }
             // The status may come from another node, which learns of the removal a moment later.
             while ask_status(&mesh).await?.members.iter().any(|member| member.node == node && member.role != "removed")
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+            removal.wait_until_stored(&mesh).await?;
             let plan = ask_plan(&mesh).await?;
             let then = "`meshwork plan show` shows the progress";
-            report_removal(changed, plan.partitions_at_risk, then, output)?;
+            report_removal(changed, plan.partitions_at_risk, Some(&removal), then, output)?;
             if plan.partitions_at_risk > 0 && !output.is_json() {
                 // This is printed as a result, so that `--quiet` does not hide it.
                 output.data(&plan, |plan| plan.waits.clone())?;
@@ -147,7 +156,13 @@ pub(crate) async fn run(command: NodeCommand, output: Output) -> Result<(), Fail
             let status = ask_status(&mesh).await?;
             let (old, new) = (find(&status, &old)?, find(&status, &new)?);
             wait_until_down(&mesh, old, output).await?;
+            let removal = Removal::of(&mesh, &status, old).await?;
+            let is_own = revokes_own(&removal, &client, wait)?;
             send(&mesh, LayoutChange::Replace { old, new }, output).await?;
+            if !is_own {
+                removal.wait_until_stored(&mesh).await?;
+            }
+            output.say(removal.effect());
             if wait {
                 wait_until_gone(&mesh, old, "the new node has its copies", output).await?;
             }
@@ -172,17 +187,53 @@ async fn preview(command: &NodeCommand) -> Result<Option<Changed>, Failure> {
 }
 
 /// Prints the result of a removal.
-fn report_removal(changed: bool, at_risk: u32, then: &str, output: Output) -> Result<(), Failure> {
+fn report_removal(
+    changed: bool,
+    at_risk: u32,
+    removal: Option<&Removal>,
+    then: &str,
+    output: Output,
+) -> Result<(), Failure> {
     if output.is_json() {
-        return output.data(&json!({ "changed": changed, "partitions_at_risk": at_risk }), |_| String::new());
+        let revoked = removal.is_some_and(Removal::revokes);
+        let object = json!({ "changed": changed, "partitions_at_risk": at_risk, "certificate_revoked": revoked });
+        return output.data(&object, |_| String::new());
     }
     output.say(if changed { format!("done; {then}") } else { then.to_owned() });
+    if let Some(removal) = removal {
+        output.say(removal.effect());
+    }
     Ok(())
 }
 
-/// Finds the node to remove; `None` if it was removed already. If several nodes share the name, it picks the one that
-/// is down. After the loss of a disk, the mesh may know both the old and the new identity.
-async fn find_lost(mesh: &Mesh, wanted: &str, force: bool, output: Output) -> Result<Option<NodeId>, Failure> {
+/// Whether a removal revokes the certificate of this command, as on the machine of a node that has left. The command
+/// can then ask the mesh nothing more.
+fn revokes_own(removal: &Removal, client: &ChangeArgs, wait: bool) -> Result<bool, Failure> {
+    let is_own = removal.covers(&connect::own_certificate(client)?);
+    if is_own && wait {
+        let what = "this command uses the certificate that the removal revokes, so it cannot wait; nothing was changed";
+        return Err(Failure::new(Exit::Refused, what).next("run it on another machine, or without --wait"));
+    }
+    Ok(is_own)
+}
+
+/// As `find_lost`, and also finds a node that self-healing has removed, because its certificate is still valid.
+async fn find_removal(mesh: &Mesh, wanted: &str, force: bool, output: Output) -> Result<Option<Removal>, Failure> {
+    if let Some(removal) = Removal::of_dismissed(mesh, &ask_status(mesh).await?, wanted).await? {
+        return Ok(Some(removal));
+    }
+    let Some((status, node)) = find_lost(mesh, wanted, force, output).await? else { return Ok(None) };
+    Ok(Some(Removal::of(mesh, &status, node).await?))
+}
+
+/// Finds the node to remove, with the status that shows it; `None` if it was removed already. If several nodes share
+/// the name, it picks the one that is down. After the loss of a disk, the mesh may know the old and the new identity.
+async fn find_lost(
+    mesh: &Mesh,
+    wanted: &str,
+    force: bool,
+    output: Output,
+) -> Result<Option<(NodeStatus, NodeId)>, Failure> {
     let end = Instant::now() + DOWN_TIMEOUT;
     let mut reported = false;
     loop {
@@ -194,13 +245,13 @@ async fn find_lost(mesh: &Mesh, wanted: &str, force: bool, output: Output) -> Re
             .partition(|member| member.role == "removed");
         let down: Vec<_> = known.iter().copied().filter(|member| member.health == "down").collect();
         let member = match (&down[..], &known[..]) {
-            ([member], _) => return Ok(Some(member.node)),
+            ([member], _) => return Ok(Some((status.clone(), member.node))),
             ([], []) if !removed.is_empty() => return Ok(None),
             ([], [member]) => *member,
-            _ => return Ok(Some(find(&status, wanted)?)),
+            _ => return Ok(Some((status.clone(), find(&status, wanted)?))),
         };
         if force {
-            return Ok(Some(member.node));
+            return Ok(Some((status.clone(), member.node)));
         }
         let answer = mesh.control_at(member.address, ClientControl::Status).await;
         let lives = matches!(answer, Ok(ControlReply::Status(status)) if status.node == member.node);

@@ -1,5 +1,6 @@
 //! Tests of several control planes together, driven by `testing::control_rig` in virtual time.
 
+mod certificates;
 mod clocks;
 mod disks;
 mod healing;

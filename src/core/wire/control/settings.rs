@@ -45,6 +45,9 @@ pub struct SettingsReport {
     pub is_starting: bool,
     /// Whether the caller is an administrator.
     pub has_tokens: bool,
+    /// The nodes that were removed without an operator, with their names.
+    #[serde(default)]
+    pub dismissed: Vec<(NodeId, String)>,
 }
 
 /// The content of a client's control frame.

@@ -8,12 +8,16 @@ use crate::server::auth::AuthState;
 use crate::server::info;
 use crate::server::logins::Login;
 use bytes::Bytes;
+use meshwork_core::mesh_settings::Certificate;
 use std::sync::Arc;
 
 impl Connection {
     /// Marks a new connection as one with TLS.
-    pub(crate) fn set_encrypted(&mut self) {
-        self.login = Arc::new(Login::encrypted());
+    pub(crate) fn set_encrypted(&mut self, certificate: Option<Certificate>) {
+        self.login = Arc::new(Login::encrypted(certificate));
+        if let Some(authenticator) = &self.shared.authenticator {
+            authenticator.watch_certificate(&self.login);
+        }
     }
 
     pub(super) async fn login(&mut self, user: &Bytes, password: &Bytes) -> Reply {

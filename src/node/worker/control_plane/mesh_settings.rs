@@ -6,7 +6,7 @@ use crate::worker::Worker;
 use meshwork_core::{
     config::Founding,
     input::Caller,
-    mesh_settings::{MeshDefaults, SettingsChange},
+    mesh_settings::{KeyId, MeshDefaults, Revocation, SettingsChange},
     time::Now,
     wire::control::{self, AnyReply, ControlReply, SettingsReport, SettingsRequest},
 };
@@ -38,6 +38,11 @@ pub(crate) fn describe(change: &SettingsChange) -> String {
         SettingsChange::Database(number, None) => format!("unmap database {number}"),
         SettingsChange::Host(host, true) => format!("add the host name {host}"),
         SettingsChange::Host(host, false) => format!("remove the host name {host}"),
+        SettingsChange::Revoke(Revocation::Key(certificate)) => {
+            format!("revoke a certificate of {}", certificate.holder)
+        }
+        SettingsChange::Revoke(Revocation::Holder(holder, _)) => format!("revoke all certificates of {holder}"),
+        SettingsChange::RevokedInRegion(keys) => format!("revoke {} certificates of other regions", keys.len()),
     }
 }
 
@@ -48,6 +53,17 @@ impl Worker {
             Err(reason) => AnyReply::Client(ControlReply::Refused { reason, denied: !admin }),
         };
         self.out.answer(caller.link, |buffer| control::encode(buffer, caller.id, &reply));
+    }
+
+    /// Records the keys of nodes that a linked region has revoked.
+    pub(crate) fn on_revoked_in_region(&mut self, now: Now, keys: Vec<KeyId>) {
+        let Some(ControlPlane { node, effects, .. }) = &mut self.control else { return };
+        // The region names them again at each dial.
+        if let Err(reason) = node.change_settings(now, SettingsChange::RevokedInRegion(keys), effects) {
+            self.refusal_log.log(now.mono, &reason, |suppressed| {
+                tracing::warn!(%reason, suppressed, "this mesh still accepts certificates that a region has revoked");
+            });
+        }
     }
 
     fn answer_settings_request(
@@ -82,6 +98,7 @@ impl Worker {
             first_used: first_used.map(|(_, namespace)| namespace.name.clone()).collect(),
             is_starting: self.access.is_starting(),
             has_tokens: admin,
+            dismissed: node.dismissed(),
         })
     }
 }

@@ -3,7 +3,10 @@
 use super::{RegionNode, RegionWelcome, read};
 use crate::shared::Shared;
 use crate::worker::{STOP_CODE, WorkerRef};
-use meshwork_core::wire::control::Inquirer;
+use meshwork_core::{
+    mesh_settings::KeyId,
+    wire::{control::Inquirer, hello::REVOKED},
+};
 use meshwork_transport::{Established, Incoming, LinkError, region::inquiry};
 use std::net::SocketAddr;
 
@@ -18,6 +21,11 @@ pub(crate) async fn run(worker_ref: WorkerRef, incoming: Incoming) {
         (regions.window(), regions.trusted().unzip())
     };
     let established = incoming.establish_region(&trusts, window).await;
+    if let Ok((_, Established { link, .. })) = &established
+        && worker_ref.borrow().settings.certificates().is_revoked_in_region(&link.certificate().key)
+    {
+        return link.close(STOP_CODE, REVOKED);
+    }
     if let Ok((index, Established { link, hello, .. })) = &established
         && let Some(question) = inquiry::question_in(hello)
     {
@@ -47,18 +55,18 @@ pub(crate) async fn run(worker_ref: WorkerRef, incoming: Incoming) {
             Err(reason) => return link.close(STOP_CODE, &reason),
         };
         // Fails only on a link that has ended, which its reader will find.
-        let _ = link.answer(&welcome(worker.shared(), worker.out.shard));
+        let _ = link.answer(&welcome(worker.shared(), worker.out.shard, worker.out.regions.exported_keys()));
         (id, link, bulk)
     };
     read(worker_ref, id, link, reader).await;
 }
 
-fn welcome(shared: &Shared, shard: u16) -> Vec<u8> {
+fn welcome(shared: &Shared, shard: u16, revoked: Vec<KeyId>) -> Vec<u8> {
     let routing = shared.routing.borrow().clone();
     let live = routing.iter().flat_map(|routing| routing.members.values()).filter(|member| member.up);
     let nodes = live.map(|member| RegionNode { address: member.address, shards: member.shards }).take(NODES_MAX);
     let first = shared.addresses.advertise;
     let address = first.port().checked_add(shard).map(|port| SocketAddr::new(first.ip(), port));
-    let welcome = RegionWelcome { address, nodes: nodes.collect() };
+    let welcome = RegionWelcome { address, nodes: nodes.collect(), revoked };
     rmp_serde::to_vec_named(&welcome).expect("a welcome has no type that MessagePack lacks")
 }

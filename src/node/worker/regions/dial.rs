@@ -11,10 +11,12 @@
 use super::failure::Failure;
 use super::table::DialPlan;
 use super::{HELLO, RegionNode, RegionWelcome, read};
+use crate::shared::{Shared, message::WorkerMessage};
 use crate::worker::shutdown::PanicGuard;
 use crate::worker::{STOP_CODE, Worker, WorkerRef, discovery, spawn_guarded};
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
-use meshwork_transport::{Endpoint, Established, LinkError, region::RegionTrust};
+use meshwork_core::{mesh_settings::KeyId, wire::hello::REVOKED};
+use meshwork_transport::{Endpoint, Established, LinkError, RefusalReason, TlsRefusal, region::RegionTrust};
 use std::{net::SocketAddr, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -53,7 +55,7 @@ async fn run(worker_ref: WorkerRef, plan: DialPlan) {
     let outcome = match &plan.settings.trust {
         Ok(trust) => {
             let (listen, own_cluster) = (shared.addresses.listen, shared.cluster_name.as_str());
-            Dial { endpoint, plan: &plan, trust, listen, own_cluster, shard }.connect().await
+            Dial { endpoint, plan: &plan, trust, listen, own_cluster, shard, shared: &shared }.connect().await
         }
         Err(reason) => Err(Failure::settings(reason)),
     };
@@ -95,6 +97,7 @@ struct Dial<'a> {
     listen: SocketAddr,
     own_cluster: &'a str,
     shard: u16,
+    shared: &'a Shared,
 }
 
 impl Dial<'_> {
@@ -109,6 +112,10 @@ impl Dial<'_> {
         let (address, first) = self.first_answer(addresses.collect(), unresolved).await?;
         // A welcome that this version cannot read only costs the spreading.
         let welcome: RegionWelcome = rmp_serde::from_slice(&first.hello).unwrap_or_default();
+        let revoked = Vec::from_iter(welcome.revoked.into_iter().filter(|key| !self.is_revoked(key)));
+        if !revoked.is_empty() {
+            self.shared.send_to(0, WorkerMessage::RevokedInRegion(revoked));
+        }
         let nodes = if welcome.address == Some(address) { welcome.nodes } else { Vec::new() };
         if let Some(chosen) = choose(&nodes, self.plan.rotation, self.shard).filter(|chosen| *chosen != address)
             && let (_, Ok(second)) = self.attempt(chosen, MOVE_WITHIN + 4 * first.link.rtt()).await
@@ -141,7 +148,18 @@ impl Dial<'_> {
     }
 
     async fn attempt(&self, address: SocketAddr, within: Duration) -> (SocketAddr, Result<Established, LinkError>) {
-        (address, self.endpoint.dial_region(address, self.trust, self.plan.window, HELLO, within).await)
+        match self.endpoint.dial_region(address, self.trust, self.plan.window, HELLO, within).await {
+            Ok(Established { link, .. }) if self.is_revoked(&link.certificate().key) => {
+                link.close(STOP_CODE, REVOKED);
+                let refusal = TlsRefusal { reason: RefusalReason::Other, text: REVOKED.to_owned() };
+                (address, Err(LinkError::Refused(refusal)))
+            }
+            outcome => (address, outcome),
+        }
+    }
+
+    fn is_revoked(&self, key: &KeyId) -> bool {
+        self.shared.mesh_settings.borrow().settings.certificates().is_revoked_in_region(key)
     }
 }
 

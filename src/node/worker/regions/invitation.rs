@@ -62,11 +62,16 @@ impl Worker {
         &mut self,
         now: Now,
         address: SocketAddr,
-        VerifiedInvitation { terms, signer }: &VerifiedInvitation,
+        VerifiedInvitation { terms, signer, certificate }: &VerifiedInvitation,
         Acceptance { region, dry_run, question }: Acceptance,
     ) -> Answer {
         if self.stopping || !self.shared().is_ready() {
             return Answer::Unavailable("the node is not ready".to_owned());
+        }
+        if self.settings.certificates().is_revoked(certificate) {
+            let reason = "the certificate that has signed it is revoked";
+            self.log_refused_invitation(now, address, reason);
+            return Answer::Refused(reason.to_owned());
         }
         let Some(control) = &mut self.control else {
             return Answer::Unavailable("this is not the first port of the node".to_owned());

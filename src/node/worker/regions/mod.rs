@@ -23,6 +23,7 @@ use crate::worker::{STOP_CODE, VIOLATION_CODE, Worker, WorkerRef};
 use failure::Failure;
 use meshwork_core::{
     input::ShardInput,
+    mesh_settings::KeyId,
     region::{RegionCommand, RegionId, RegionInput},
     time::Now,
     view::View,
@@ -47,6 +48,8 @@ struct RegionWelcome {
     address: Option<SocketAddr>,
     /// The live nodes of the mesh.
     nodes: Vec<RegionNode>,
+    /// The revoked keys of its former nodes.
+    revoked: Vec<KeyId>,
 }
 
 /// A node of another region.
@@ -93,6 +96,7 @@ impl Worker {
 
     /// Tells the shard which links move frames, and publishes their status. Call it once per tick.
     pub(crate) fn publish_regions(&mut self, now: Now) {
+        self.out.regions.close_revoked();
         for region in self.out.regions.measure() {
             self.on_region_input(now, RegionInput::Progress(region));
         }

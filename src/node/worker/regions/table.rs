@@ -9,12 +9,13 @@ use crate::worker::link_memory::{self, LINK_BYTES};
 use crate::worker::{STOP_CODE, VIOLATION_CODE};
 use bytes::BytesMut;
 use meshwork_core::{
+    mesh_settings::{KeyId, MeshSettings},
     region::{Region, RegionId},
     view::View,
-    wire::local,
+    wire::{hello::REVOKED, local},
 };
 use meshwork_transport::{Link, TransportOptions, region::RegionTrust};
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 /// Bounds of a link's flow-control window. The upper one carries 50 MB/s at a round trip of 300 ms.
 const WINDOW_MIN: u64 = 1 << 20;
@@ -129,6 +130,8 @@ pub(crate) struct RegionLinks {
     unflushed: Vec<Link>,
     /// Why this node cannot import now.
     refusal: Option<String>,
+    /// The mesh settings of the last view.
+    mesh: Arc<MeshSettings>,
     shard: u16,
     /// This node's place among the members.
     position: usize,
@@ -147,6 +150,7 @@ impl RegionLinks {
             dials: Vec::new(),
             unflushed: Vec::new(),
             refusal: None,
+            mesh: Arc::default(),
             shard,
             position: 0,
             window: u32::try_from(window).expect("at most WINDOW_MAX"),
@@ -178,7 +182,30 @@ impl RegionLinks {
         if let Some(reason) = self.refusal.clone() {
             self.close_incoming(&reason);
         }
+        let before = std::mem::replace(&mut self.mesh, view.settings.clone());
+        if !Arc::ptr_eq(&before, &self.mesh) && before.certificates().exported_keys() != self.exported_keys() {
+            // The senders dial again, and learn the keys from the welcome.
+            self.close_incoming("this mesh has revoked the certificate of a node");
+        }
         lost
+    }
+
+    /// The revoked keys that other regions must learn.
+    pub(super) fn exported_keys(&self) -> Vec<KeyId> {
+        self.mesh.certificates().exported_keys()
+    }
+
+    /// Closes the links to nodes with a revoked certificate. Their readers then remove them.
+    pub(super) fn close_revoked(&self) {
+        let outgoing = self.regions.values().filter_map(|known| match &known.outgoing {
+            Outgoing::Open(open) => Some(open),
+            Outgoing::Idle | Outgoing::Dialling(_) => None,
+        });
+        for MeteredLink { link, .. } in outgoing.chain(self.incoming.values().map(|(_, open)| open)) {
+            if self.mesh.certificates().is_revoked_in_region(&link.certificate().key) {
+                link.close(STOP_CODE, REVOKED);
+            }
+        }
     }
 
     /// Closes all incoming links, so that their senders move to other nodes.
