@@ -57,6 +57,8 @@ pub const READ_SOFT_TIMEOUT: Duration = Duration::from_millis(60);
 pub const WRITE_SOFT_TIMEOUT: Duration = Duration::from_millis(120);
 /// A grantor's promise to the holder of a read lease lasts this long. A write waits that long for a dead holder.
 pub const LEASE: Duration = Duration::from_millis(100);
+/// The most by which the monotonic time of a read may lag. The margin of a read lease covers it.
+pub const READ_CLOCK_LAG_MAX: Duration = Duration::from_millis(9);
 /// A holder renews its leases this often.
 pub const LEASE_RENEWAL: Duration = Duration::from_millis(40);
 /// Earliest hedge of a read.

@@ -3,10 +3,20 @@
 //! All threads of a node share one origin of monotonic time, so their `Mono` values are comparable. A worker reads the
 //! clocks once per batch.
 
+#[cfg(target_os = "linux")]
+use meshwork_core::limits::READ_CLOCK_LAG_MAX;
 use meshwork_core::time::{Mono, Now, Wall};
 #[cfg(target_os = "linux")]
 use rustix::time::ClockId;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// The most ticks by which Linux's coarse clocks lag. They count whole ticks, and move once in each. While the
+/// timekeeping processor stalls, another one notices after a tick, and waits five more (`MAX_STALLED_JIFFIES`).
+#[cfg(target_os = "linux")]
+const COARSE_LAG_TICKS: u32 = 7;
+/// With a longer tick, the lag of the coarse clock would use up a read lease before its renewal.
+#[cfg(target_os = "linux")]
+const COARSE_TICK_MAX: Duration = Duration::from_millis(4);
 
 /// Both clocks of this machine.
 #[derive(Clone, Copy, Debug)]
@@ -15,15 +25,20 @@ pub(crate) struct Clocks {
     /// The same moment on the kernel's monotonic clock.
     #[cfg(target_os = "linux")]
     kernel_start: Duration,
+    /// See `coarse_lead`.
+    #[cfg(target_os = "linux")]
+    coarse_lead: Option<Duration>,
 }
 
 impl Clocks {
     pub(crate) fn start() -> Self {
         Self {
-            start: Instant::now(),
-            // Read last, so that the coarse clock is never ahead.
+            // Read first, so that a pause between the readings adds nothing to the lag of the coarse clock.
             #[cfg(target_os = "linux")]
             kernel_start: kernel(ClockId::Monotonic),
+            start: Instant::now(),
+            #[cfg(target_os = "linux")]
+            coarse_lead: coarse_lead(duration(rustix::time::clock_getres(ClockId::MonotonicCoarse))),
         }
     }
 
@@ -32,11 +47,12 @@ impl Clocks {
         Now { mono: self.mono(), wall: wall() }
     }
 
-    /// Monotonic time as of the kernel's last tick, 1 to 10 ms ago: cheaper to read.
+    /// Monotonic time that is cheaper to read. It may be ahead by some ticks, and lags by `READ_CLOCK_LAG_MAX` at most.
     #[cfg(target_os = "linux")]
     #[inline]
     pub(crate) fn roughly(self) -> Mono {
-        let mono = kernel(ClockId::MonotonicCoarse).saturating_sub(self.kernel_start).as_nanos();
+        let Some(lead) = self.coarse_lead else { return self.mono() };
+        let mono = (kernel(ClockId::MonotonicCoarse) + lead).saturating_sub(self.kernel_start).as_nanos();
         Mono(u64::try_from(mono).unwrap_or(u64::MAX))
     }
 
@@ -60,6 +76,13 @@ impl Clocks {
     }
 }
 
+/// The time to add to a coarse clock with this tick, so that it lags by `READ_CLOCK_LAG_MAX` at most. `None`: that
+/// clock is too coarse.
+#[cfg(target_os = "linux")]
+fn coarse_lead(tick: Duration) -> Option<Duration> {
+    (tick <= COARSE_TICK_MAX).then(|| (tick * COARSE_LAG_TICKS).saturating_sub(READ_CLOCK_LAG_MAX))
+}
+
 /// As `wall`, at the kernel's last tick: cheaper to read.
 #[cfg(target_os = "linux")]
 #[inline]
@@ -74,7 +97,12 @@ pub(crate) use wall as rough_wall;
 #[cfg(target_os = "linux")]
 #[inline]
 fn kernel(clock: ClockId) -> Duration {
-    let time = rustix::time::clock_gettime(clock);
+    duration(rustix::time::clock_gettime(clock))
+}
+
+#[cfg(target_os = "linux")]
+#[inline]
+fn duration(time: rustix::time::Timespec) -> Duration {
     let part = |number: i64| u64::try_from(number).unwrap_or_default();
     Duration::new(part(time.tv_sec), u32::try_from(time.tv_nsec).unwrap_or_default())
 }
@@ -87,18 +115,31 @@ pub(crate) fn wall() -> Wall {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_rough_clock_moves_on_and_is_behind_by_little() {
+    fn a_coarse_clock_that_stalls_stays_within_the_margin_of_a_lease() {
+        for hertz in [250, 300, 1_000] {
+            let tick = Duration::from_secs(1) / hertz;
+            let lead = coarse_lead(tick).expect("reads keep the cheap clock");
+            assert!(7 * tick <= lead + READ_CLOCK_LAG_MAX, "{lead:?} at {hertz} Hz");
+        }
+        assert_eq!(coarse_lead(Duration::from_millis(10)), None);
+    }
+
+    #[test]
+    fn the_rough_clock_moves_on_and_has_its_lead() {
         let clocks = Clocks::start();
-        let (mut rough, limit) = (clocks.roughly(), Instant::now() + Duration::from_secs(10));
-        while rough < Mono(40_000_000) {
-            let now = clocks.mono();
-            assert!(rough <= now, "{rough:?} is ahead of {now:?}");
+        let (lead, limit) = (clocks.coarse_lead.unwrap_or_default(), Instant::now() + Duration::from_secs(10));
+        while clocks.roughly() < Mono(0) + lead + Duration::from_millis(40) {
+            let coarse = (kernel(ClockId::MonotonicCoarse) + lead).saturating_sub(clocks.kernel_start);
+            let rough = clocks.roughly().since(Mono(0));
+            let precise = kernel(ClockId::Monotonic).saturating_sub(clocks.kernel_start);
+            assert!(clocks.coarse_lead.is_none() || coarse <= rough, "{rough:?} is behind {coarse:?}");
+            assert!(rough <= precise + lead, "{rough:?} is too far ahead of {precise:?}");
             assert!(Instant::now() < limit, "it stands still");
-            rough = clocks.roughly();
         }
     }
 }

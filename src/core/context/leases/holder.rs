@@ -9,7 +9,7 @@ use super::demand::Demand;
 use super::{Basis, send};
 use crate::config::ShardConfig;
 use crate::id::{KeyHash, PartitionId};
-use crate::limits::{COPIES_MAX, LEASE, LEASE_RENEWAL};
+use crate::limits::{COPIES_MAX, LEASE, LEASE_RENEWAL, READ_CLOCK_LAG_MAX};
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::storage::Mark;
@@ -19,8 +19,12 @@ use crate::view::View;
 use crate::wire::lease::{LeaseGrant, LeaseMessage, LeaseRequest, LeaseScope, LeaseSequence};
 use std::time::Duration;
 
-/// It covers a reader's clock that lags by 20 ms, and a 5 % difference of clock rates.
-const MARGIN: Duration = Duration::from_millis(25);
+/// A clock runs fast or slow by at most one part in this many. That is chrony's fastest slew, 8.3 %.
+const SLEW_PARTS: u64 = 12;
+/// The time by which the slowest clock falls behind the fastest one, while that counts a lease.
+const DRIFT_MAX: Duration = Duration::from_millis((2 * LEASE.as_millis() as u64).div_ceil(SLEW_PARTS + 1));
+/// A holder stops reading this long before the promise ends.
+const MARGIN: Duration = DRIFT_MAX.saturating_add(READ_CLOCK_LAG_MAX);
 /// A request without an answer is repeated after this time. A holder that hears nothing must let the promise expire,
 /// because the grantor's writes wait for it.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
