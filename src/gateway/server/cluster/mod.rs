@@ -1,7 +1,8 @@
 //! `CLUSTER`: presents the mesh as a Redis Cluster, so that cluster clients spread their requests over all nodes.
 //!
 //! Any node can serve any key. The slots are divided evenly among the gateways that have announced themselves recently
-//! and are not drained. The order is by node ID, so all gateways report the same table.
+//! and are not drained. A node that has left counts as drained. The order is by node ID, so all gateways report the
+//! same table.
 //!
 //! - `library_changes`: changes of functions that a client sends to all masters
 //! - `ring_slots`: with slot placement, the slots follow the ring instead
@@ -25,7 +26,7 @@ use crate::resp::slots::{RoutedSlots, Share, Slots};
 use bytes::Bytes;
 use library_changes::LibraryChanges;
 use listers::{History, Identity, digest};
-use meshwork_client::NodeId;
+use meshwork_client::{MemberStatus, NodeId};
 use meshwork_core::id::redis_slot;
 use meshwork_core::wire::local::LocalLink;
 use meshwork_core::wire::pubsub::{Published, Purpose};
@@ -117,8 +118,8 @@ struct View {
     table: u64,
     /// The digest of its `History`.
     history: u64,
-    /// One byte at the end of the message. `None`: the sender is of version 0.1.3, which also ignores that byte.
-    drain: Option<Drain>,
+    /// One byte at the end of the message.
+    drain: Drain,
 }
 
 /// A gateway in the table.
@@ -126,7 +127,7 @@ struct Master {
     node: NodeId,
     address: SocketAddr,
     announced_name: Option<String>,
-    /// `None`: it is of a version that announces none.
+    /// `None`: that message was lost.
     view: Option<View>,
     is_healthy: bool,
     slots: RoutedSlots,
@@ -172,6 +173,11 @@ impl Master {
 fn has_distinct_endpoints(masters: &[Master], server_name: Option<&str>) -> bool {
     let endpoints: BTreeSet<_> = masters.iter().map(|it| (it.endpoint(server_name), it.address.port())).collect();
     endpoints.len() == masters.len()
+}
+
+/// Whether a node gives up its slots: it is drained, or it has left the mesh and may stop at any time.
+fn is_drained(member: &MemberStatus) -> bool {
+    member.drained || member.role == "removed" || member.role == "leaving" && member.partitions == 0
 }
 
 /// The masters with slots.
@@ -248,7 +254,7 @@ impl Cluster {
     fn own_drain(&self) -> Drain {
         let status = self.node.status().filter(|status| status.layout.is_some());
         let own = status.iter().flat_map(|status| &status.members).find(|it| it.node == self.node.node());
-        own.map_or(Drain::Unknown, |own| if own.drained { Drain::Drained } else { Drain::Serving })
+        own.map_or(Drain::Unknown, |own| if is_drained(own) { Drain::Drained } else { Drain::Serving })
     }
 
     /// Each part has a message of its own, because older nodes accept only an address. The address comes last, so that
@@ -311,13 +317,13 @@ impl Cluster {
             }
         }
         all.sort_by_key(|master| master.node);
-        let is_drained = |master: &Master| match master.view.and_then(|view| view.drain) {
-            None | Some(Drain::Unknown) => member(master.node).is_some_and(|it| it.drained),
+        let is_closed = |master: &Master| match master.view.map(|view| view.drain) {
+            None | Some(Drain::Unknown) => member(master.node).is_some_and(is_drained),
             Some(drain) => drain == Drain::Drained,
         };
-        let are_all_drained = all.iter().all(is_drained);
+        let are_all_drained = all.iter().all(is_closed);
         drop(state);
-        let open: Vec<_> = all.iter_mut().filter(|master| are_all_drained || !is_drained(master)).collect();
+        let open: Vec<_> = all.iter_mut().filter(|master| are_all_drained || !is_closed(master)).collect();
         let nodes: Vec<_> = open.iter().map(|master| master.node).collect();
         for (master, slots) in open.into_iter().zip(self.divide_slots(&nodes, true)) {
             master.slots = slots;
@@ -333,7 +339,7 @@ impl Cluster {
 
     /// This gateway as the only master.
     fn alone(&self) -> Master {
-        let view = Some(View { process: self.process, table: 0, history: 0, drain: Some(self.lock().drain) });
+        let view = Some(View { process: self.process, table: 0, history: 0, drain: self.lock().drain });
         Master {
             node: self.node.node(),
             address: self.address,
@@ -388,20 +394,16 @@ impl Cluster {
         let Some(masters) = self.splits_keys.then(|| self.table(server_name)).flatten() else { return Share::ALL };
         let me = self.node.node();
         let routed = masters.iter().find(|it| it.node == me).map_or(RoutedSlots::NONE, |it| it.slots.clone());
-        // Older gateways go by the current table alone, and all must use one rule.
-        let has_older = masters.iter().any(|it| it.view.is_none_or(|view| view.drain.is_none()));
-        let candidates: Vec<_> = masters.iter().filter(|it| !has_older || !it.slots.is_empty()).collect();
-        let identities: Vec<_> = candidates.iter().map(|it| it.identity()).collect();
+        let identities: Vec<_> = masters.iter().map(Master::identity).collect();
         let (mut listers, latest) = {
             let history = &self.lock().history;
-            let latest = candidates.iter().zip(&identities).filter(|(_, identity)| history.is_in_latest(identity));
+            let latest = masters.iter().zip(&identities).filter(|(_, identity)| history.is_in_latest(identity));
             (history.listers(&identities), latest.map(|(it, _)| it.node).collect::<Vec<_>>())
         };
         listers.truncate(PARTS_MAX);
-        let place = listers.iter().position(|lister| candidates[*lister].node == me);
+        let place = listers.iter().position(|lister| masters[*lister].node == me);
         // No client knows a newer table than the latest one given, so hash tags follow that. Its masters were up then.
         let tagged = match latest.iter().position(|node| *node == me) {
-            _ if has_older => Some(routed.clone()),
             Some(own) => Some(self.divide_slots(&latest, false).swap_remove(own)),
             None => (!latest.is_empty()).then_some(RoutedSlots::NONE),
         };
@@ -484,7 +486,7 @@ impl State {
         let (words, rest) = message.as_chunks();
         let mut words = words.iter().map(|word| u64::from_be_bytes(*word));
         let known = |code: &u8| [Drain::Serving, Drain::Drained].into_iter().find(|it| *it as u8 == *code);
-        let drain = rest.first().map(|code| known(code).unwrap_or_default());
+        let drain = known(rest.first()?).unwrap_or_default();
         let view = View { process: words.next()?, table: words.next()?, history: words.next()?, drain };
         let before = digest(self.history.words());
         History::read(words).into_iter().for_each(|theirs| self.history.merge(&theirs));

@@ -83,6 +83,28 @@ fn each_key_appears_once_and_a_drained_node_has_no_slots() {
 }
 
 #[test]
+fn a_node_that_has_left_has_no_slots_and_redirects() {
+    let sets = vec!["resp.listen=127.0.0.1:0", "resp.cluster_mode=redirect", "cluster.n=2"];
+    let mesh = Mesh::start(Plan { sets, ..Plan::default() });
+    let connect = |node: usize| Client::connect(port(&mesh.nodes[node]));
+    let slots = own_slots(&mut connect(2), 3).expect("a member has slots");
+    let has_slot =
+        |key: &String| slots.contains(&connect(0).ask(&format!("CLUSTER KEYSLOT {key}"))[1..].parse().unwrap());
+    let key = (0..KEYS).map(|number| format!("{{user:{number}}}")).find(has_slot).unwrap();
+    connect(2).ask_until(&format!("SET {key} x"), "+OK");
+
+    mesh.admin(&["node", "leave", "node-2", "--wait"]).done();
+    assert_eq!(own_slots(&mut connect(2), 2), None);
+    connect(2).ask_until(&format!("GET {key}"), "-MOVED");
+    let mut keys = Vec::new();
+    for mut client in [0, 1].map(connect) {
+        assert!(own_slots(&mut client, 2).is_some());
+        keys.extend(listed(&mut client));
+    }
+    assert_eq!(keys, [key]);
+}
+
+#[test]
 fn clients_with_old_tables_find_each_key_and_are_redirected() {
     let sets = vec!["resp.listen=127.0.0.1:0", "resp.cluster_mode=redirect"];
     let mut mesh = Mesh::start(Plan { sets, ..Plan::default() });
