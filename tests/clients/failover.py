@@ -33,7 +33,11 @@ class Sentinels(Nodes):
         """Waits until all nodes name the same one."""
 
         def agreed():
-            named = {ask(self, at, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[0] for at in ADDRESSES}
+            try:
+                named = {ask(self, at, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[0] for at in ADDRESSES}
+            except Failed:
+                # A node that knows no master yet closes the connection.
+                return None
             return len(named) == 1 and named.pop()
 
         return ADDRESSES.index(self.wait("one master", agreed))

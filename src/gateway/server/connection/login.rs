@@ -91,7 +91,7 @@ impl Connection {
                 _ => return errors::syntax(),
             }
         }
-        if let Some(refused) = needs_login(self) {
+        if let Some(refused) = needs_login(self).or_else(|| self.denial_of_hello()) {
             return refused;
         }
         if protocol == Protocol::Resp2 && self.subscriber.redirect.is_none() {

@@ -4,7 +4,7 @@
 //! so it gets no message of other clients.
 
 use super::Connection;
-use super::client::SUBCOMMANDS;
+use super::client::{ReplyMode, SUBCOMMANDS};
 use crate::commands::connection::{ConnectionCommand, SubscriptionKind};
 use crate::commands::row::{Command, Handler};
 use crate::resp::reply::Reply;
@@ -16,13 +16,26 @@ use bytes::Bytes;
 const SUBSCRIPTIONS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 64;
 
+fn no_master() -> Reply {
+    Reply::Error("MASTERDOWN this node knows no master that a majority has elected: use another node".to_owned())
+}
+
 impl Connection {
     pub(super) fn sentinel(&mut self, arguments: &[Bytes]) -> Reply {
         self.admit_to_sentinel();
-        match &self.shared.sentinel {
-            Some(sentinel) => sentinel.run(&self.shared.broker, arguments),
-            None => Reply::err("this node is no Sentinel: set resp.sentinel_masters to your master name on every node"),
-        }
+        let Some(sentinel) = &self.shared.sentinel else {
+            return Reply::err("this node is no Sentinel: set resp.sentinel_masters to your master name on every node");
+        };
+        sentinel.run(&self.shared.broker, arguments).unwrap_or_else(|| {
+            (self.over, self.reply_mode) = (true, ReplyMode::Off);
+            no_master()
+        })
+    }
+
+    /// Refuses `HELLO` at a node that knows no master. Lettuce asks its next Sentinel only if the handshake fails.
+    pub(super) fn denial_of_hello(&self) -> Option<Reply> {
+        let is_admitted = self.auth_state != AuthState::Unauthenticated;
+        self.shared.sentinel.as_ref()?.is_useless_to(&self.shared.broker, is_admitted).then(no_master)
     }
 
     fn group(&self) -> Option<Group> {

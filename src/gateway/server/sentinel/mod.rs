@@ -1,9 +1,12 @@
 //! `SENTINEL`: presents each gateway as a Sentinel, and one ready node as the master.
 //!
-//! Any node can serve any key, so there is no election. Each gateway announces how fit it is, and since when. All name
-//! the one that has been ready for longest. A node that returns therefore moves no client, and a client that asks
-//! several Sentinels gets one answer. `replies` has the forms of the replies and events.
+//! Any node can serve any key, so the master only says where clients go. Each gateway announces how fit it is, since
+//! when, and its vote. All vote for the one that has been ready for longest, so a node that returns moves no client.
+//!
+//! - `election`: counts the votes, and finds the master that this gateway names
+//! - `replies`: the forms of the replies and events
 
+mod election;
 mod replies;
 
 use crate::Options;
@@ -12,11 +15,11 @@ use crate::pubsub::commands::{announcement_targets, send_from_node, sender_of};
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::{MemberStatus, NodeId, NodeStatus};
+use election::Election;
+use meshwork_client::{NodeId, NodeStatus};
 use meshwork_core::wire::local::LocalLink;
 use meshwork_core::wire::pubsub::{Published, Purpose};
 use std::{
-    collections::BTreeMap,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -26,6 +29,7 @@ use tokio::{
     time::sleep,
 };
 
+pub(crate) use election::Group;
 pub(crate) use replies::{denial_to_publish, role};
 
 /// How often each gateway announces itself.
@@ -34,11 +38,9 @@ const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// A gateway is suspect after this time without an announcement.
 const SUSPECT_AFTER: Duration = Duration::from_secs(3);
-/// A gateway is forgotten after this time without an announcement.
-const SILENCE_MAX: Duration = Duration::from_secs(7);
 /// A gateway that has not run for this long was frozen, and the others may have named another master.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// A new gateway has heard from the others after this time. Until then it names only a ready node.
+/// A new gateway has heard from the others after this time. Until then it votes only for a ready node.
 const STARTED_AFTER: Duration = Duration::from_secs(3);
 /// The memory limit of the subscriptions and messages of clients without a login.
 const ANONYMOUS_BYTES_MAX: u64 = 16 << 20;
@@ -52,7 +54,7 @@ enum Fitness {
     /// It may be frozen or dead. Only the others say this of a gateway.
     Suspect,
     Stopping,
-    /// It is never named.
+    /// It gets no vote.
     Unfit,
 }
 
@@ -64,16 +66,16 @@ struct Gateway {
     /// When it got that fitness, in milliseconds since 1970. All gateways compare the same numbers, so clock skew is
     /// harmless.
     since: u64,
-    /// The master that it names.
-    named: Option<NodeId>,
+    /// The gateway that it wants as the master.
+    vote: Option<NodeId>,
     port: u16,
     host: String,
 }
 
 impl Gateway {
     fn encode(&self) -> String {
-        let named = self.named.map_or_else(|| "-".to_owned(), |node| node.0.to_string());
-        format!("{} {} {named} {} {}", self.fitness as u8, self.since, self.port, self.host)
+        let vote = self.vote.map_or_else(|| "-".to_owned(), |node| node.0.to_string());
+        format!("{} {} {vote} {} {}", self.fitness as u8, self.since, self.port, self.host)
     }
 
     /// Ignores further words, which a newer version may add.
@@ -84,7 +86,7 @@ impl Gateway {
             node,
             fitness: known.get(words.next()?.parse::<usize>().ok()?).copied().unwrap_or(Fitness::Unfit),
             since: words.next()?.parse().ok()?,
-            named: words.next()?.parse().ok().map(NodeId),
+            vote: words.next()?.parse().ok().map(NodeId),
             port: words.next()?.parse().ok()?,
             host: words.next()?.to_owned(),
         })
@@ -93,47 +95,11 @@ impl Gateway {
     fn has_address_of(&self, other: &Self) -> bool {
         (&self.host, self.port) == (&other.host, other.port)
     }
-
-    /// Lowers the announced fitness by what this node knows.
-    fn judged(&self, member: Option<&MemberStatus>, silence: Duration) -> Self {
-        let at_best = match member {
-            Some(member) if member.health == "down" => Fitness::Unfit,
-            Some(member) if member.health != "alive" => Fitness::Suspect,
-            _ if silence >= SUSPECT_AFTER => Fitness::Suspect,
-            Some(member) if member.drained => Fitness::Serving,
-            _ => Fitness::Ready,
-        };
-        Self { fitness: self.fitness.max(at_best), ..self.clone() }
-    }
-}
-
-/// What this gateway tells clients at one moment.
-#[derive(Clone)]
-pub(crate) struct Group {
-    master: Gateway,
-    /// The other ready gateways.
-    replicas: Vec<Gateway>,
-    /// The other gateways that answer.
-    sentinels: Vec<Gateway>,
-    /// The members of the mesh, and those of them that are alive.
-    members: usize,
-    alive: usize,
-    /// Whether any gateway names this one.
-    is_named: bool,
-}
-
-impl Group {
-    /// Whether this gateway stands for a replica. It does not while any gateway names it, because clients reject a
-    /// master with another role.
-    pub(crate) fn is_replica(&self) -> bool {
-        !self.is_named
-    }
 }
 
 struct State {
     own: Gateway,
-    /// With the time of each announcement.
-    others: BTreeMap<NodeId, (Gateway, Instant)>,
+    election: Election,
     ran: Instant,
     announced: Option<Instant>,
 }
@@ -164,13 +130,13 @@ impl Sentinel {
     ) -> Self {
         let host = options.hostname.clone().unwrap_or_else(|| address.ip().to_canonical().to_string());
         let own =
-            Gateway { node: node.node(), fitness: Fitness::Unfit, since: 0, named: None, port: address.port(), host };
+            Gateway { node: node.node(), fitness: Fitness::Unfit, since: 0, vote: None, port: address.port(), host };
         Self {
             node,
             names: options.sentinel_masters.clone(),
             started: Instant::now(),
             stopping,
-            state: Mutex::new(State { own, others: BTreeMap::new(), ran: Instant::now(), announced: None }),
+            state: Mutex::new(State { own, election: Election::default(), ran: Instant::now(), announced: None }),
             has_news: Notify::new(),
             anonymous: Arc::new(Subscriptions::new(ANONYMOUS_BYTES_MAX)),
             slots: Arc::default(),
@@ -188,10 +154,15 @@ impl Sentinel {
         (Arc::strong_count(&self.slots) <= self.slots_max).then(|| self.slots.clone())
     }
 
-    fn own_fitness(&self, status: &NodeStatus) -> Fitness {
+    /// Whether this node refuses keys, or is out of service.
+    fn cannot_serve(&self, status: &NodeStatus) -> bool {
+        status.layout.is_none() || status.fenced.is_some() || self.node.is_cut_off() || *self.stopping.borrow()
+    }
+
+    fn own_fitness(&self, status: &NodeStatus, is_in_minority: bool) -> Fitness {
         let own = status.members.iter().find(|it| it.node == status.node);
-        let cannot_serve = status.layout.is_none() || status.fenced.is_some() || self.node.is_cut_off();
-        if cannot_serve || *self.stopping.borrow() {
+        // A node that returns from a minority has been ready only since then, so it takes no clients back.
+        if is_in_minority || self.cannot_serve(status) {
             Fitness::Unfit
         } else if self.node.is_about_to_stop() {
             Fitness::Stopping
@@ -202,32 +173,38 @@ impl Sentinel {
         }
     }
 
-    /// Chooses the master, and announces this gateway if that is due. `None`: no known node can serve.
+    /// Votes, finds the master, and announces this gateway if that is due. `None`: this gateway knows no master.
     pub(crate) fn group(&self, broker: &Broker) -> Option<Group> {
         let status = self.node.status()?;
-        let (fitness, mut state, now) = (self.own_fitness(&status), self.lock(), Instant::now());
-        let before = state.own.clone();
-        let was_frozen = now.duration_since(std::mem::replace(&mut state.ran, now)) >= PAUSE_MIN;
-        if was_frozen {
-            state.others.values_mut().for_each(|(_, heard)| *heard = now);
-        }
-        if was_frozen || fitness != before.fitness {
-            let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            state.own.since = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        let (State { own, election, ran, announced }, now) = (&mut *self.lock(), Instant::now());
+        let before = own.clone();
+        let pause = now.duration_since(std::mem::replace(ran, now));
+        if pause >= PAUSE_MIN {
+            election.resume(pause, now);
         }
         // Without a disk, a node's id may change before it has a layout.
-        (state.own.node, state.own.fitness) = (self.node.node(), fitness);
-        state.others.retain(|_, (_, heard)| now.duration_since(*heard) < SILENCE_MAX);
+        own.node = self.node.node();
+        own.fitness = self.own_fitness(&status, election.is_in_minority(&status, own.node, now));
+        if pause >= PAUSE_MIN || own.fitness != before.fitness {
+            let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            own.since = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        }
         let worst = if self.started.elapsed() < STARTED_AFTER { Fitness::Ready } else { Fitness::Stopping };
-        let group = state.choose(&status, worst);
-        state.own.named = group.as_ref().map(|group| group.master.node);
-        if state.own != before || state.announced.is_none_or(|at| at.elapsed() >= ANNOUNCE_EVERY) {
-            state.announced = Some(now);
-            for to in announcement_targets(&*self.node, |node| state.others.contains_key(&node)) {
-                send_from_node(broker, to, Purpose::Sentinel, state.own.encode().as_bytes());
+        own.vote = election.vote(&status, own, worst, now);
+        let group = election.decide(&status, own, now);
+        if *own != before || announced.is_none_or(|at| at.elapsed() >= ANNOUNCE_EVERY) {
+            *announced = Some(now);
+            for to in announcement_targets(&*self.node, |node| election.knows(node)) {
+                send_from_node(broker, to, Purpose::Sentinel, own.encode().as_bytes());
             }
         }
         group
+    }
+
+    /// Whether a client gains nothing here, because this node knows no master and serves that client no key.
+    pub(crate) fn is_useless_to(&self, broker: &Broker, is_admitted: bool) -> bool {
+        let serves = is_admitted && self.node.status().is_some_and(|status| !self.cannot_serve(&status));
+        !serves && self.group(broker).is_none()
     }
 
     /// Records the announcement of another gateway.
@@ -236,7 +213,7 @@ impl Sentinel {
             return;
         };
         let mut state = self.lock();
-        let known = state.others.insert(other.node, (other.clone(), Instant::now())).map(|(known, _)| known);
+        let known = state.election.record(other.clone(), Instant::now());
         if known.as_ref().is_none_or(|known| known.since != other.since) {
             // It may have restarted, and know no other gateway.
             state.announced = None;
@@ -251,7 +228,7 @@ impl Sentinel {
         let (mut published, mut stopping): (Option<Group>, _) = (None, self.stopping.clone());
         loop {
             // Clients subscribe at all Sentinels. A node in a minority must not draw them away from the majority.
-            if let Some(group) = self.group(broker).filter(|group| 2 * group.alive >= group.members) {
+            if let Some(group) = self.group(broker).filter(|group| !group.is_guess) {
                 let events =
                     |before| self.names.iter().flat_map(|name| replies::events(name, before, &group)).collect();
                 for (channel, text) in published.as_ref().map_or_else(Vec::new, events) {
@@ -271,30 +248,8 @@ impl Sentinel {
         }
     }
 
-    /// Runs a subcommand.
-    pub(crate) fn run(&self, broker: &Broker, arguments: &[Bytes]) -> Reply {
+    /// Runs a subcommand. `None`: the connection must close, so that the client asks its next Sentinel.
+    pub(crate) fn run(&self, broker: &Broker, arguments: &[Bytes]) -> Option<Reply> {
         replies::answer(&self.names, self.node.node(), self.group(broker).as_ref(), arguments)
-    }
-}
-
-impl State {
-    /// The group with the best master, if its fitness is at least `worst`.
-    fn choose(&self, status: &NodeStatus, worst: Fitness) -> Option<Group> {
-        let member = |node: NodeId| status.members.iter().find(|it| it.node == node);
-        let others = self.others.values().map(|(it, heard)| it.judged(member(it.node), heard.elapsed()));
-        let mut all: Vec<Gateway> = others.chain([self.own.clone()]).collect();
-        all.sort_by_key(|it| (it.fitness, it.since, it.node));
-        let (master, rest) = all.split_first().filter(|(master, _)| master.fitness <= worst)?;
-        let sentinels = all.iter().filter(|it| it.node != self.own.node && it.fitness <= Fitness::Serving);
-        let sentinels: Vec<Gateway> = sentinels.cloned().collect();
-        let members = || status.members.iter().filter(|it| it.role != "removed");
-        Some(Group {
-            master: master.clone(),
-            replicas: rest.iter().filter(|it| it.fitness == Fitness::Ready).cloned().collect(),
-            members: members().count(),
-            alive: members().filter(|it| it.health == "alive").count(),
-            is_named: master.has_address_of(&self.own) || sentinels.iter().any(|it| it.named == Some(self.own.node)),
-            sentinels,
-        })
     }
 }

@@ -11,7 +11,7 @@ const SWITCH_CHANNEL: &str = "+switch-master";
 
 const HELP: [&str; 8] = [
     "SENTINEL <subcommand> [<arg> ...]. Subcommands are:",
-    "CKQUORUM <name>: Check that a node can serve.",
+    "CKQUORUM <name>: Check that a majority votes for the master.",
     "GET-MASTER-ADDR-BY-NAME <name>: Return the address of a ready node.",
     "MASTER <name>: Describe that node.",
     "MASTERS: Describe that node under each name.",
@@ -61,8 +61,8 @@ fn master(name: &str, group: &Group) -> Reply {
         ("config-epoch", "0".to_owned()),
         ("num-slaves", group.replicas.len().to_string()),
         // Sentinel counts dead Sentinels too, and redis-py can demand a minimum.
-        ("num-other-sentinels", group.members.saturating_sub(1).to_string()),
-        ("quorum", "1".to_owned()),
+        ("num-other-sentinels", group.voters.saturating_sub(1).to_string()),
+        ("quorum", (group.voters / 2 + 1).to_string()),
     ];
     describe(name, &group.master, "master", &more)
 }
@@ -79,40 +79,44 @@ fn replica(replica: &Gateway, master: &Gateway) -> Reply {
     describe(&format!("{}:{}", replica.host, replica.port), replica, "slave", &more)
 }
 
-/// The reply to a subcommand. Without a `group` it knows no master, so that clients ask their next Sentinel.
-pub(super) fn answer(names: &[String], me: NodeId, group: Option<&Group>, arguments: &[Bytes]) -> Reply {
+/// The reply to a subcommand. A question about the master gets none without a `group`. Clients throw on nil or on an
+/// error, each in its own way, but they ask their next Sentinel when the connection closes.
+pub(super) fn answer(names: &[String], me: NodeId, group: Option<&Group>, arguments: &[Bytes]) -> Option<Reply> {
     let (subcommand, rest) = arguments.split_first().expect("the table asks for a subcommand");
     let upper = subcommand.to_ascii_uppercase();
     let with_group = |reply: fn(&str, &Group) -> Reply| {
-        let [asked] = rest else { return errors::subcommand_arity("sentinel", &upper) };
-        match (names.iter().find(|name| name.as_bytes() == asked), group) {
-            (Some(name), Some(group)) => reply(name, group),
-            _ if upper.ends_with(b"-ADDR-BY-NAME") => Reply::NullArray,
-            (Some(_), None) => Reply::err("this node knows no node that can serve: ask another Sentinel, or retry"),
-            (None, _) => Reply::err("No such master with that name"),
+        let [asked] = rest else { return Some(errors::subcommand_arity("sentinel", &upper)) };
+        match names.iter().find(|name| name.as_bytes() == asked) {
+            Some(name) => group.map(|group| reply(name, group)),
+            None if upper.ends_with(b"-ADDR-BY-NAME") => Some(Reply::NullArray),
+            None => Some(Reply::err("No such master with that name")),
         }
     };
-    match (upper.as_slice(), rest) {
+    let no_quorum = || Reply::Error("NOQUORUM no master has the votes of a majority: run `meshwork check`".to_owned());
+    Some(match (upper.as_slice(), rest) {
         (b"GET-MASTER-ADDR-BY-NAME" | b"GET-PRIMARY-ADDR-BY-NAME", _) => with_group(|_, Group { master, .. }| {
             Reply::Array(vec![Reply::bulk(&master.host), Reply::bulk(master.port.to_string())])
-        }),
-        (b"MASTER" | b"PRIMARY", _) => with_group(master),
+        })?,
+        (b"MASTER" | b"PRIMARY", _) => with_group(master)?,
         (b"MASTERS" | b"PRIMARIES", []) => {
             Reply::Array(names.iter().filter_map(|name| Some(master(name, group?))).collect())
         }
         (b"REPLICAS" | b"SLAVES", _) => {
-            with_group(|_, group| Reply::Array(group.replicas.iter().map(|it| replica(it, &group.master)).collect()))
+            with_group(|_, group| Reply::Array(group.replicas.iter().map(|it| replica(it, &group.master)).collect()))?
         }
         (b"SENTINELS", _) => with_group(|_, group| {
             Reply::Array(group.sentinels.iter().map(|it| describe(&id(it.node), it, "sentinel", &[])).collect())
-        }),
-        (b"CKQUORUM", _) => with_group(|_, _| Reply::OK),
+        })?,
+        (b"CKQUORUM", _) => match with_group(|_, _| Reply::OK) {
+            Some(reply) if reply != Reply::OK || group.is_some_and(|group| group.is_elected) => reply,
+            _ => no_quorum(),
+        },
         (b"MYID", []) => Reply::bulk(id(me)),
         (b"HELP", []) => Reply::Array(HELP.map(Reply::Simple).to_vec()),
         (b"MASTERS" | b"PRIMARIES" | b"MYID" | b"HELP", _) => errors::subcommand_arity("sentinel", &upper),
         (b"FAILOVER", _) => Reply::err("the nodes choose the master by their state: run `meshwork node drain NAME`"),
         _ => errors::subcommand("SENTINEL", subcommand),
-    }
+    })
 }
 
 /// The channels and texts of the events that lead from one group to the next.

@@ -19,13 +19,14 @@ fn connect(mesh: &Mesh, node: usize) -> Client {
 /// Waits until the nodes `asked` name one of `ready` as the master, and the rest as its replicas. Returns the master.
 fn agreed_master(mesh: &Mesh, asked: &[usize], ready: &[usize]) -> usize {
     wait_for(LIMIT, &format!("{asked:?} to name one of {ready:?}"), || {
-        let named: Vec<_> = asked.iter().map(|node| connect(mesh, *node).ask(ADDRESS)).collect();
+        // A node that knows no master yet closes the connection.
+        let ask = |node: usize, line: &str| connect(mesh, node).try_ask(line).map_err(|error| error.to_string());
+        let named = asked.iter().map(|node| ask(*node, ADDRESS)).collect::<Result<Vec<_>, _>>()?;
         let is_named =
             |node: &&usize| named.iter().all(|it| *it == format!("[127.0.0.1 {}]", port(&mesh.nodes[**node])));
         let master = *ready.iter().find(is_named).ok_or_else(|| format!("{named:?}"))?;
         for node in asked {
-            let mut client = connect(mesh, *node);
-            let (replicas, role) = (client.ask("SENTINEL REPLICAS mymaster"), client.ask("ROLE"));
+            let (replicas, role) = (ask(*node, "SENTINEL REPLICAS mymaster")?, ask(*node, "ROLE")?);
             let is_right =
                 role.starts_with("-NOAUTH") || role.starts_with(if *node == master { "[master" } else { "[slave" });
             if replicas.matches("flags slave").count() != ready.len() - 1 || !is_right {
@@ -90,6 +91,60 @@ fn all_nodes_name_a_ready_node_through_a_kill_a_freeze_a_drain_and_a_stop() {
     agreed_master(&mesh, &all, &[3 - drained - stopping]);
 }
 
+/// Cuts a node off, and checks that it sends clients to the master of the other two. Returns that master.
+fn assert_names_the_majority(mesh: &Mesh, cut: usize, was_master: bool) -> usize {
+    let (relay, mut client) = (mesh.relay.as_ref().unwrap(), connect(mesh, cut));
+    let address = |node: usize| format!("[127.0.0.1 {}]", port(&mesh.nodes[node]));
+    relay.isolate(cut);
+    wait_for(LIMIT, "the node to notice the cut", || {
+        assert!(was_master || client.ask(ADDRESS) != address(cut), "it has promoted itself");
+        let status = mesh.nodes[cut].status()?;
+        let down = status["members"].as_array().unwrap().iter().filter(|it| it["health"] == "down").count();
+        let quorum = client.ask("SENTINEL CKQUORUM mymaster");
+        if down == 2 && quorum.starts_with("-NOQUORUM") { Ok(()) } else { Err(quorum) }
+    });
+    let master = agreed_master(mesh, &others(cut), &others(cut));
+    assert_eq!(agreed_master(mesh, &[cut], &others(cut)), master);
+    assert_eq!(client.ask("SENTINEL SENTINELS mymaster").matches("flags sentinel").count(), 2, "Redisson needs two");
+    assert!(client.ask("HELLO 3").starts_with("%["));
+    relay.heal();
+    master
+}
+
+#[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
+fn a_node_that_is_cut_off_names_the_master_of_the_majority() {
+    for setting in ["cluster.when_cut_off=serve", "cluster.when_cut_off=fence"] {
+        let mesh = Mesh::start(Plan { sets: [&SETS[..], &[setting]].concat(), relayed: true, ..Plan::default() });
+        let all = [0, 1, 2];
+        let first = agreed_master(&mesh, &all, &all);
+        let second = assert_names_the_majority(&mesh, first, true);
+        assert_eq!(agreed_master(&mesh, &all, &all), second, "a node that returns moves no client");
+        // This node is the next in line.
+        assert_eq!(assert_names_the_majority(&mesh, 3 - first - second, false), second);
+    }
+}
+
+#[test]
+fn one_of_two_nodes_takes_over_from_a_master_that_stops_but_not_from_a_silent_one() {
+    let sets = [&SETS[..], &["cluster.n=2"]].concat();
+    let mut mesh = Mesh::start(Plan { nodes: 2, sets, kept: true, ..Plan::default() });
+    let first = agreed_master(&mesh, &[0, 1], &[0, 1]);
+    let (second, old) = (1 - first, connect(&mesh, first).ask(ADDRESS));
+    mesh.kill(first);
+    mesh.see_down(first);
+    let mut client = connect(&mesh, second);
+    client.ask_until("SENTINEL CKQUORUM mymaster", "-NOQUORUM");
+    assert_eq!(client.ask(ADDRESS), old);
+
+    mesh.revive(first);
+    assert_eq!(agreed_master(&mesh, &[0, 1], &[0, 1]), second);
+    mesh.nodes[second].process().signal(libc::SIGTERM);
+    mesh.see_down(second);
+    connect(&mesh, first).ask_until("SENTINEL CKQUORUM mymaster", "-NOQUORUM");
+    agreed_master(&mesh, &[first], &[first]);
+}
+
 #[test]
 fn a_client_without_a_login_gets_only_the_addresses_and_the_events() {
     let sets = [&SETS[..], &["resp.tokens=tokens", "cluster.n=2"]].concat();
@@ -97,7 +152,10 @@ fn a_client_without_a_login_gets_only_the_addresses_and_the_events() {
     let login = format!("AUTH {}", mesh.add_token("shop", "data"));
     mesh.launch(0);
     let mut early = connect(&mesh, 0);
-    assert_eq!([early.ask(ADDRESS), early.ask("SENTINEL MASTERS")], ["nil", "[]"], "a node without a layout");
+    assert_eq!(early.ask("SENTINEL MASTERS"), "[]", "a node without a layout");
+    assert!(early.ask("SENTINEL CKQUORUM mymaster").starts_with("-NOQUORUM"));
+    assert!(early.ask("HELLO 3").starts_with("-MASTERDOWN"), "Lettuce moves on only after a failed handshake");
+    assert!(early.try_ask(ADDRESS).is_err(), "other clients move on when the connection closes");
     mesh.revive(1);
     let master = agreed_master(&mesh, &[0, 1], &[0, 1]);
     let [mut anonymous, mut user] = [(); 2].map(|()| connect(&mesh, 1 - master));
