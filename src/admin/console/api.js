@@ -22,6 +22,10 @@ export class Problem extends Error {
 
 /** One request; the response, whatever its body. Throws a `Problem`. */
 export async function ask(method, path, { query = {}, body, headers = {}, signal } = {}) {
+  // A browser resolves such a segment, and the request would reach another key or a whole namespace.
+  if (path.split("/").some((segment) => segment === "." || segment === "..")) {
+    throw new Problem(0, { detail: "A browser cannot address a name of one or two dots", next: "use a Redis client or the `meshwork` command" });
+  }
   const search = new URLSearchParams(query).toString();
   const sent = token() ? { ...headers, Authorization: `Bearer ${token()}` } : headers;
   let response;

@@ -1,6 +1,6 @@
 // Changes: what one does is asked first and shown, and only a second click carries it out.
 
-import { ask } from "./api.js";
+import { Problem, ask } from "./api.js";
 import { h, problem, prose, toast } from "./page.js";
 
 /** Opens a dialog; `build(close)` makes its form. Resolves with what `close` is given. */
@@ -26,13 +26,23 @@ let asks = false;
 /** The buttons work again after this long, whatever the node does. */
 const PLAN_MS = 15_000;
 
+/** Throws if `part` of the object at `path` is no longer that of `shown`. */
+async function checkUnchanged({ shown, path, part }, signal) {
+  const current = await (await ask("GET", path, { signal })).json();
+  if (JSON.stringify(part(current)) === JSON.stringify(part(shown))) return;
+  throw new Problem(412, { detail: "Nothing was changed: another change came after this page showed the old state", next: "cancel, look at the new state, and decide again" });
+}
+
 /**
  * Asks for a change: `title` as a question, `button` as the verb, `name` to be typed where something is lost permanently. `back` are the
  * words for "no" where the caller then asks again.
- * Resolves with `true` once it is done.
+ * `basis` is the shown state that the change replaces; see `checkUnchanged`. Resolves with `true` once it is done.
  */
-export async function change({ title, button, method = "POST", path, query = {}, body, name, back, done }) {
-  const send = async (options) => (await ask(method, path, { query, body, ...options })).json();
+export async function change({ title, button, method = "POST", path, query = {}, headers, body, basis, name, back, done }) {
+  const send = async (options) => {
+    if (basis) await checkUnchanged(basis, options?.signal);
+    return (await ask(method, path, { query, headers, body, ...options })).json();
+  };
   if (asks) return false;
   asks = true;
   let plan;

@@ -101,28 +101,33 @@ function value(context, namespace, key, again) {
   const path = keyPath(namespace, key);
   const place = h("div", { class: "body" });
   const fail = (error) => place.append(problem(error));
-  const change = async (action, done) => {
-    place.querySelectorAll(".note").forEach((note) => note.remove());
-    try {
-      await action();
-      toast(done);
-      await again();
-    } catch (error) {
-      fail(error);
+  const named = `${key} in ${namespace}`;
+  const done = `${key} is written`;
+  // Every write is conditional: it replaces only the version that was shown or confirmed. Returns whether it wrote.
+  const write = async (query, body, etag) => {
+    const unseen = !etag && (await (await ask("PUT", path, { query: { ...query, dry_run: "true" } })).json()).version;
+    if (unseen) {
+      return confirmed({ title: `Replace the value of ${named}?`, button: "Replace", method: "PUT", path, query, headers: { "If-Match": `"${unseen}"` }, body, done });
     }
+    await ask("PUT", path, { query, headers: etag ? { "If-Match": etag } : { "If-None-Match": "*" }, body });
+    toast(done);
+    return true;
   };
-  // With `etag` it replaces that version only: another writer's value stays.
-  const edit = (text, etag, left) => {
-    const field = h("textarea", { name: "value", spellcheck: "false", "aria-label": "Value" }, text);
-    const ttl = h("input", { name: "ttl", placeholder: "30s, 5m, 1h", autocomplete: "off", pattern: "[0-9.]+ ?(ms|s|m|h|d)?", title: "A number and a unit: 30s, 5m, 1.5h or 14d" });
-    // What is edited keeps its remaining time.
-    if (left) ttl.value = `${Math.max(1, Math.round(+left))}s`;
-    const save = (event) => {
+  const edit = (text, etag) => {
+    const field = h("textarea", { name: "value", spellcheck: "false", "aria-label": `Value of ${named}` }, text);
+    const ttl = h("input", { name: "ttl", placeholder: "30s, 5m, 1h or default", autocomplete: "off", pattern: "[0-9.]+ ?(ms|s|m|h|d)?|default", title: "A number and a unit, as 30s, 5m, 1.5h or 14d; or the word default" });
+    const save = async (event) => {
       event.preventDefault();
-      const [query, headers] = [ttl.value ? { ttl: ttl.value } : {}, etag ? { "If-Match": etag } : {}];
-      change(() => ask("PUT", path, { query, headers, body: field.value }), `${key} is written`);
+      place.querySelectorAll(".note").forEach((note) => note.remove());
+      const query = ttl.value === "default" ? {} : ttl.value ? { ttl: ttl.value } : { keep_ttl: "true" };
+      try {
+        if (await write(query, field.value, etag)) await again();
+      } catch (error) {
+        fail(error);
+      }
     };
-    place.replaceChildren(h("form", { class: "body", onsubmit: save }, field, h("label", {}, "Expires after; the namespace's default if empty", ttl),
+    place.replaceChildren(h("form", { class: "body", onsubmit: save }, field, h("label", {}, "Expires after", ttl),
+      h("p", { class: "muted small" }, "If this is empty, the key keeps its expiry, and a new key gets the namespace's default."),
       h("div", { class: "buttons" }, h("button", { class: "main" }, "Write"), h("button", { type: "button", onclick: cancel }, "Cancel"))));
     field.focus();
   };
@@ -130,8 +135,8 @@ function value(context, namespace, key, again) {
     start();
     place.querySelector("button").focus();
   };
-  const remove = async () => {
-    if (await confirmed({ title: `Delete ${key}?`, button: "Delete", method: "DELETE", path, done: `${key} is deleted` })) await again();
+  const remove = async (etag) => {
+    if (await confirmed({ title: `Delete ${named}?`, button: "Delete", method: "DELETE", path, headers: { "If-Match": etag }, done: `${key} is deleted` })) await again();
   };
   const reveal = async () => {
     try {
@@ -146,8 +151,8 @@ function value(context, namespace, key, again) {
       place.replaceChildren(...content,
         h("p", { class: "muted small" }, left ? `Expires in ${span(+left)}.` : "It does not expire."),
         fixed ? h("p", { class: "muted small" }, fixed) : "",
-        h("div", { class: "buttons" }, !fixed && h("button", { type: "button", onclick: () => edit(text, etag, left) }, "Edit"),
-          h("button", { type: "button", class: "danger", onclick: remove }, "Delete")));
+        h("div", { class: "buttons" }, !fixed && h("button", { type: "button", onclick: () => edit(text, etag) }, "Edit"),
+          h("button", { type: "button", class: "danger", onclick: () => remove(etag) }, "Delete")));
       // The button that had the focus is gone, and a screen reader reads the value.
       place.querySelector("pre").focus();
     } catch (error) {
@@ -163,7 +168,7 @@ function value(context, namespace, key, again) {
       allowed ? "" : h("p", { class: "muted small" }, "Values need a token with the right data."));
   }
   start();
-  return panel("Value", null, place);
+  return panel(`Value of ${key}`, h("span", { class: "muted small" }, namespace), place);
 }
 
 /** Whether the address of this page can name a key: its bytes are text. */
@@ -207,34 +212,40 @@ export function view(context, namespace = "default", key) {
   const result = h("div", { class: "view" });
   const names = h("select", { name: "namespace" }, h("option", { value: namespace }, namespace));
   const wanted = h("input", { name: "key", required: true, value: key ?? "", autocomplete: "off", spellcheck: "false" });
-  // The copies of the shown key are asked for again and again.
-  let copies = null;
+  // The field drops the line ends of a key, so requests take the key from the address.
+  const typed = wanted.value;
+  const isNamed = () => Boolean(key) && names.value === namespace && wanted.value === typed;
+  const other = h("p", { class: "note" }, "Press Look up to open this key.");
+  // The panels of the key, or null while the page shows something else.
+  let panels = null;
+  // The panels leave while the form names another key. They keep a draft until they return.
+  const follow = () => {
+    const content = isNamed() ? panels : other;
+    if (panels && result.firstChild !== content) result.replaceChildren(content);
+  };
+  const place = h("div", { class: "view" });
+  const copies = async () => show(place, explained(await get(`${keyPath(namespace, key)}/explain`), namespace, key));
   const look = async () => {
-    const [space, name] = [names.value, wanted.value];
-    const place = h("div", { class: "view" });
-    copies = async () => {
-      const it = await get(`${keyPath(space, name)}/explain`);
-      show(place, explained(it, space, name));
-    };
     try {
       await copies();
-      result.replaceChildren(place, value(context, space, name, look));
+      panels = h("div", { class: "view" }, place, value(context, namespace, key, look));
+      follow();
     } catch (error) {
-      copies = null;
+      panels = null;
       result.replaceChildren(problem(error));
     }
   };
   const search = () => {
-    copies = null;
+    panels = null;
     if (context.may("data")) result.replaceChildren(browse(names.value, wanted.value));
     else result.replaceChildren(h("p", { class: "note" }, "A list of keys needs a token with the right data. You can look up single keys."));
   };
-  names.onchange = () => !key && search();
+  names.onchange = key ? follow : search;
+  wanted.oninput = follow;
   const submit = (event) => {
     event.preventDefault();
-    const place = `#/keys/${encodeURIComponent(names.value)}/${encodeURIComponent(wanted.value)}`;
-    if (location.hash === place) look();
-    else location.hash = place;
+    if (isNamed()) look();
+    else location.hash = `#/keys/${encodeURIComponent(names.value)}/${encodeURIComponent(wanted.value)}`;
   };
   const element = h("div", { class: "view" }, h("div", { class: "head" }, h("h1", {}, title), h("p", { class: "muted" }, "The same as ", h("code", {}, "meshwork explain"))),
     h("section", { class: "panel" }, h("form", { class: "body row", onsubmit: submit },
@@ -245,13 +256,14 @@ export function view(context, namespace = "default", key) {
   else search();
   const update = ({ mesh }) => {
     // The last answer stays if this one fails.
-    copies?.().catch(() => {});
+    if (panels) copies().catch(() => {});
     const chosen = names.value;
     const all = mesh.namespaces.map((it) => it.name).sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
     if ([...names.options].some((option, at) => option.value !== all[at]) || names.options.length !== all.length) {
       show(names, all.map((name) => h("option", { value: name }, name)));
       names.value = all.includes(chosen) ? chosen : "default";
     }
+    follow();
   };
   return { element, update };
 }

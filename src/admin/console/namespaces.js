@@ -96,6 +96,8 @@ function before({ upgrade }) {
 
 /** Asks for the settings that may change, then for the change. If that is refused, all that was entered is still there. */
 async function settings(it, path, mesh) {
+  // A field cannot hold every setting exactly, so an edit is a difference from the untouched form.
+  const untouched = entered(h("form", {}, fields(it)));
   for (let wanted = it; ;) {
     const given = await dialog((close) => {
       const submit = (event) => {
@@ -108,9 +110,10 @@ async function settings(it, path, mesh) {
     if (!given) return;
     wanted = { ...it, ...given };
     // Settings that another operator changed at the same time stay as they are.
-    const changed = Object.entries(given).filter(([name, value]) => JSON.stringify(value) !== JSON.stringify(it[name] ?? null));
+    const changed = Object.entries(given).filter(([name, value]) => JSON.stringify(value) !== JSON.stringify(untouched[name]));
     const body = JSON.stringify(Object.fromEntries(changed));
-    if (await change({ title: `Change ${it.name}?`, button: "Change", back: "Back", method: "PATCH", path, body })) return;
+    const basis = { shown: it, path, part: (namespace) => changed.map(([name]) => namespace[name]) };
+    if (await change({ title: `Change ${it.name}?`, button: "Change", back: "Back", method: "PATCH", path, body, basis })) return;
   }
 }
 

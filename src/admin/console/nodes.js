@@ -54,6 +54,7 @@ function actions(context, node, all) {
   const heir = all.find((it) => it.role === "joining" && it.health !== "down");
   const { name } = node;
   const path = (verb) => `v1/nodes/${node.node}/${verb}`;
+  const basis = (setting) => ({ shown: node, path: `v1/nodes/${node.node}`, part: (it) => it[setting] });
   const allowed = context.may("operate");
   const ask = (words, options) => h("button", { type: "button", disabled: !allowed, onclick: () => valued(options) }, words);
   const gone = node.health === "down";
@@ -64,11 +65,11 @@ function actions(context, node, all) {
     !gone && node.role === "member" && act(context, "Let it leave", () => ({ title: `Let ${name} leave the mesh?`, button: "Let it leave", path: path("leave") })),
     ask("Change its weight", {
       heading: `Weight of ${name}`, label: "Share of the ring, 1 to 1000; 100 is one share", value: node.weight, limits: { type: "number", min: 1, max: 1000 },
-      make: (to) => ({ title: `Change the weight of ${name}?`, button: "Change", path: path("weight"), query: { to } }),
+      make: (to) => ({ title: `Change the weight of ${name}?`, button: "Change", path: path("weight"), query: { to }, basis: basis("weight") }),
     }),
     ask("Change its zone", {
       heading: `Zone of ${name}`, label: "Copies spread over zones", value: node.zone,
-      make: (to) => ({ title: `Change the zone of ${name}?`, button: "Change", path: path("zone"), query: { to } }),
+      make: (to) => ({ title: `Change the zone of ${name}?`, button: "Change", path: path("zone"), query: { to }, basis: basis("zone") }),
     }),
     gone && ask("Replace it", {
       heading: `Replace ${name}`, label: "Name or id of the new node: start it first", value: heir?.name ?? "",

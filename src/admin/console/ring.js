@@ -38,6 +38,8 @@ function plan(context, mesh) {
     return panel("Changes", null, h("div", { class: "body" }, h("p", {}, "Nothing is staged, and no partitions move."),
       waits("The next change", it.waits)));
   }
+  // The version of a staged layout stays the same when more changes are staged.
+  const basis = { shown: it, path: "v1/plan", part: (plan) => [plan.active, plan.shares, plan.partitions_at_risk] };
   const changed = it.shares.filter((share) => share.next !== share.partitions);
   // A node that starts without its data is a new one with an old name.
   const twice = (name) => it.shares.filter((share) => share.name === name).length > 1;
@@ -61,11 +63,11 @@ function plan(context, mesh) {
       moves(mesh, moving),
       it.warnings.length > 0 && h("ul", { class: "warnings" }, it.warnings.map((words) => h("li", {}, prose(words)))),
       staged && h("div", { class: "buttons" },
-        act(context, "Apply now", () => ({ title: `Apply version ${it.staged} of the layout?`, button: "Apply", path: "v1/plan/commit", query: { version: it.staged } }), "main"),
-        act(context, "Discard", () => ({ title: "Discard what is staged?", button: "Discard", method: "DELETE", path: "v1/plan" }))),
+        act(context, "Apply now", () => ({ title: `Apply version ${it.staged} of the layout?`, button: "Apply", path: "v1/plan/commit", query: { version: it.staged }, basis }), "main"),
+        act(context, "Discard", () => ({ title: "Discard what is staged?", button: "Discard", method: "DELETE", path: "v1/plan", basis }))),
       it.partitions_at_risk > 0 && h("div", { class: "buttons" },
         act(context, "Go on without the lost nodes", () => ({
-          title: "Go on without the lost nodes?", button: "Accept the loss", path: "v1/plan/skip-dead", query: { accept_data_loss: "true" }, name: "lost",
+          title: "Go on without the lost nodes?", button: "Accept the loss", path: "v1/plan/skip-dead", query: { accept_data_loss: "true" }, basis, name: "lost",
         }), "danger")),
       (staged || it.partitions_at_risk > 0) && locked(context)),
     rows.length > 0 && table("Partitions of each node before and after", [["Node"], ["Now", "number"], ["Next", "number"], ["Change", "number"]], rows));

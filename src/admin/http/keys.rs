@@ -8,7 +8,7 @@ use super::problem::Problem;
 use crate::manage::changes::Changed;
 use crate::monitor::explain::{KeyReport, explain};
 use crate::units;
-use crate::value_json::{ValueJson, decode_collection, large_kind};
+use crate::value_json::{ValueJson, decode_collection, kind_name, large_kind};
 use axum::{
     Json,
     body::{Body, to_bytes},
@@ -204,7 +204,10 @@ pub(super) async fn write(
     let (parts, body) = request.into_parts();
     let (options, mesh) = (CallOptions::of(&parts.headers)?, api.mesh()?);
     let (ttl, dry_run) = (ttl(&parts.uri)?, flag(&parts.uri, "dry_run")?);
-    let condition = Condition::of(&parts.headers)?;
+    let (condition, keeps_ttl) = (Condition::of(&parts.headers)?, flag(&parts.uri, "keep_ttl")?);
+    if keeps_ttl && ttl.is_some() {
+        return Err(Problem::invalid("ttl and keep_ttl contradict each other", "leave one of them out"));
+    }
     // Upload slots bound the memory that large values take together.
     let length = parts.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     let is_short = length.is_some_and(|length| length <= SHORT_BYTES);
@@ -223,7 +226,11 @@ pub(super) async fn write(
     let namespace = mesh.namespace(&target.namespace);
     let set = || {
         let set = with_options!(namespace.set(&target.key, &value), options);
-        if let Some(ttl) = ttl { set.ttl(ttl) } else { set }
+        match ttl {
+            Some(ttl) => set.ttl(ttl),
+            None if keeps_ttl => set.keep_ttl(),
+            None => set,
+        }
     };
     let set = match &condition {
         Condition::None => set(),
@@ -304,7 +311,9 @@ async fn dry(
         return Ok(unmet_by(entry.as_ref()));
     }
     let (key, found) = (String::from_utf8_lossy(&target.key), entry.is_some());
-    let effect = format!("The key {key:?} in {} {}.", target.namespace, if found { on_value } else { on_none });
+    let kind = entry.and_then(|entry| Kind::of_value(&entry.value)).filter(|kind| *kind != Kind::String);
+    let holds = kind.map(|kind| format!(" It holds a {} now.", kind_name(kind).replace('_', " "))).unwrap_or_default();
+    let effect = format!("The key {key:?} in {} {}.{holds}", target.namespace, if found { on_value } else { on_none });
     let change = Changed { changed: false, dry_run: true, effect, warnings: Vec::new() };
     let write = WriteResult { applied: false, version: version.map(|version| version.to_string()), worth: None };
     // `Touched` has the same fields in a dry run.

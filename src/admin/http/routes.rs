@@ -100,6 +100,7 @@ impl Route {
 
 const DRY: Parameter = optional("dry_run", Boolean, "true: say what it would do, and change nothing");
 const TTL: Parameter = optional("ttl", Duration, "time to live, as 30s, 5m, 1h or 14d");
+const KEEP_TTL: Parameter = optional("keep_ttl", Boolean, "true: an existing key keeps its expiry, or its lack of one");
 
 pub(super) const IF_MATCH: Parameter =
     optional("If-Match", Text, "versions in quotes, as ETag has them, or * for any: the value must have one of them");
@@ -400,7 +401,7 @@ pub(super) const ROUTES: &[Route] = &[
         response_headers: QUORUM_HEADERS,
         body: RequestBody::Value,
         response_schema: json::<keys::Written>(),
-        ..change("put", KEY, "Write a value; If-Match and If-None-Match are conditions", &[TTL, DRY], || {
+        ..change("put", KEY, "Write a value; If-Match and If-None-Match are conditions", &[TTL, KEEP_TTL, DRY], || {
             put(keys::write)
         })
     },

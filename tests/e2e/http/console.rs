@@ -9,6 +9,7 @@ use crate::support::{
     mesh::{Mesh, Plan},
     process::binary,
     regions,
+    resp::{Client, port},
     wait::{LIMIT, wait_for, wait_until},
 };
 use serde_json::Value;
@@ -21,6 +22,7 @@ use std::{
 const VIEWS: [&str; 11] =
     ["overview", "checks", "nodes", "ring", "traffic", "hot", "hints", "network", "events", "namespaces", "keys"];
 const LEFT: &str = "\u{E012}";
+const BACKSPACE: &str = "\u{E003}";
 const TAB: &str = "\u{E004}";
 const ENTER: &str = "\u{E007}";
 
@@ -352,6 +354,208 @@ fn an_edit_keeps_every_byte_and_the_values_of_other_writers() {
     browser.run(&click("Write"));
     browser.until("the refusal", "document.querySelector('.note.bad')?.textContent.includes('othing was changed')");
     assert_eq!(http::get(at, path).unwrap(), (200, "eve".to_owned()));
+}
+
+/// Opens the page of a key, up to the buttons of its value.
+fn open_key(browser: &Browser, namespace: &str, key: &str) {
+    browser.run(&format!("location.hash = '#/keys/{namespace}/{key}'"));
+    let text = "document.querySelector('main').textContent";
+    browser.until(key, &format!("{text}.includes('Copies of {key}') && {text}.includes('Write a value')"));
+}
+
+fn show_value(browser: &Browser) {
+    browser.run(&click("Show the value"));
+    browser.until("the value", "document.querySelector('pre')");
+}
+
+/// Fills in the open form of a value, and sends it.
+fn write_value(browser: &Browser, value: &str, ttl: &str) {
+    browser.run(&format!("document.querySelector('textarea').value = '{value}'"));
+    if !ttl.is_empty() {
+        browser.run(&format!("document.querySelector('[name=ttl]').value = '{ttl}'"));
+    }
+    browser.run(&click("Write"));
+}
+
+fn wait_for_dialog(browser: &Browser, words: &str) {
+    browser.until(words, &format!("document.querySelector('dialog')?.textContent.includes('{words}')"));
+}
+
+fn confirm(browser: &Browser) {
+    browser.run("document.querySelector('dialog button.main').click()");
+}
+
+/// Waits until the dialog refuses its change, and leaves it by the button with these words.
+fn leave_refusal(browser: &Browser, button: &str) {
+    wait_for_dialog(browser, "Nothing was changed");
+    browser.run(&format!(
+        "[...document.querySelectorAll('dialog button')].find((it) => it.textContent == '{button}').click()"
+    ));
+}
+
+#[test]
+fn the_page_of_keys_changes_only_the_key_and_the_value_that_it_shows() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console keys", home.path()) else { return };
+    let sets = vec!["http.open=read,operate,data", "resp.listen=127.0.0.1:0"];
+    let mesh = Mesh::start(Plan { nodes: 1, sets, ..Plan::default() });
+    let (at, mut redis) = (mesh.nodes[0].http, Client::connect(port(&mesh.nodes[0])));
+    let send = |method: &str, path: &str, body: &str| http::send(at, method, path, "", body).unwrap().0;
+    let is_done = || browser.until("the end of the change", "document.body.innerText.includes('Write a value')");
+    let is_closed = || browser.until("no dialog", "!document.querySelector('dialog')");
+    assert_eq!(send("PUT", "/v1/ns/shop", ""), 200);
+    for line in ["SET one ada", "SET timed old EX 3000", "SET lasting old", "HSET hash a 1", "EXPIRE hash 3000"] {
+        redis.ask_until(line, if line.starts_with("SET") { "+OK" } else { ":1" });
+    }
+    assert_eq!(send("PATCH", "/v1/ns/default", r#"{"ttl_default": 9000000}"#), 200);
+    browser.open(&format!("http://{at}/"));
+
+    // The form names another key, and then another namespace.
+    open_key(&browser, "default", "one");
+    browser.run(&click("Write a value"));
+    browser.press("draft");
+    browser.run("document.querySelector('[name=key]').focus(); document.activeElement.setSelectionRange(3, 3)");
+    browser.press("2");
+    assert_eq!(browser.run("return document.querySelector('textarea')"), Value::Null);
+    browser.press(BACKSPACE);
+    assert_eq!(browser.run("return document.querySelector('textarea').value"), "draft");
+    browser.until("both namespaces", "document.querySelector('select').length == 2");
+    browser.run("document.querySelector('select').focus()");
+    browser.press("s");
+    assert_eq!(browser.run("return document.querySelector('textarea')"), Value::Null);
+
+    // The field of the key cannot hold a line end.
+    assert_eq!(send("PUT", "/v1/ns/default/keys/o%0Ane", "eve"), 200);
+    browser.run("location.hash = '#/keys/default/o%0Ane'");
+    is_done();
+    show_value(&browser);
+    assert_eq!(browser.run("return document.querySelector('pre').textContent"), "eve");
+
+    let expiry = |redis: &mut Client, key: &str| redis.ask(&format!("PEXPIRETIME {key}"));
+    for key in ["timed", "lasting"] {
+        let before = expiry(&mut redis, key);
+        open_key(&browser, "default", key);
+        show_value(&browser);
+        browser.run(&click("Edit"));
+        write_value(&browser, "new", "");
+        is_done();
+        assert_eq!([redis.ask(&format!("GET {key}")), expiry(&mut redis, key)], ["new", &before]);
+    }
+    for (key, ttl, seconds) in [("fresh", "", 8_000..=9_000), ("short", "1h", 3_000..=3_600)] {
+        open_key(&browser, "default", key);
+        browser.run(&click("Write a value"));
+        write_value(&browser, "new", ttl);
+        is_done();
+        assert!(seconds.contains(&redis.ask(&format!("TTL {key}"))[1..].parse::<i32>().unwrap()), "{key}");
+    }
+    assert_eq!(browser.complaints(), [""; 0]);
+
+    let before = expiry(&mut redis, "hash");
+    open_key(&browser, "default", "hash");
+    browser.run(&click("Write a value"));
+    write_value(&browser, "", "");
+    wait_for_dialog(&browser, "It holds a hash");
+    assert_eq!(redis.ask("HSET hash b 2"), ":1");
+    confirm(&browser);
+    leave_refusal(&browser, "Cancel");
+    is_closed();
+    assert_eq!(redis.ask("HLEN hash"), ":2");
+    write_value(&browser, "text", "");
+    wait_for_dialog(&browser, "Replace the value of hash in default");
+    confirm(&browser);
+    is_done();
+    assert_eq!([redis.ask("GET hash"), expiry(&mut redis, "hash")], ["text", &before]);
+
+    show_value(&browser);
+    assert_eq!(redis.ask("SET hash newer"), "+OK");
+    browser.run(&click("Delete"));
+    leave_refusal(&browser, "Close");
+    assert_eq!(redis.ask("GET hash"), "newer");
+    assert_eq!(send("PUT", "/v1/ns/default/keys/hash?ttl=1s&keep_ttl=true", ""), 400);
+
+    browser.run("location.hash = '#/keys/default/..'");
+    browser.until("the refusal", "document.querySelector('.note.bad')?.textContent.includes('two dots')");
+}
+
+#[test]
+fn a_form_keeps_what_was_not_edited_and_what_another_operator_has_changed() {
+    let home = tempfile::tempdir().unwrap();
+    let Some(browser) = browser("console with two operators", home.path()) else { return };
+    let sets = vec!["http.open=read,operate,data", "cluster.layout=manual"];
+    let mesh = Mesh::start(Plan { nodes: 1, sets, ..Plan::default() });
+    let at = mesh.nodes[0].http;
+    let change = |method: &str, path: &str, body: &str| {
+        let (code, answer) = http::send(at, method, path, "", body).unwrap();
+        assert_eq!(code, 200, "{answer}");
+    };
+    let enter = |name: &str, value: &str| {
+        browser.until(name, &format!("document.querySelector('dialog [name={name}]')"));
+        browser.run(&format!("document.querySelector('dialog [name={name}]').value = '{value}'"));
+        browser.run(&click("Next"));
+    };
+    let cancel = || {
+        leave_refusal(&browser, "Back");
+        browser.until("the form again", "document.querySelector('dialog input')");
+        browser.run(&click("Cancel"));
+        browser.until("no dialog", "!document.querySelector('dialog')");
+    };
+    mesh.admin(&["upgrade", "finalize"]).done();
+    change("PUT", "/v1/ns/cart", r#"{"readers": ["shop,eu"]}"#);
+    browser.open(&format!("http://{at}/#/namespaces"));
+    let (row, path) = ("document.querySelector('[data-of=cart]')", "/v1/ns/cart");
+    browser.until("the namespace", row);
+
+    browser.run(&click("Change"));
+    enter("ttl", "60");
+    wait_for_dialog(&browser, "from none to 60 s");
+    change("PATCH", path, r#"{"writers": ["ada"]}"#);
+    confirm(&browser);
+    browser.until("both changes", &format!("/Writers: ada.*after 60 s/.test({row}.textContent)"));
+    assert_eq!(json(at, path).unwrap()["readers"], serde_json::json!(["shop,eu"]));
+
+    browser.run(&click("Change"));
+    enter("writers", "ada, bob");
+    wait_for_dialog(&browser, "from ada to ada, bob");
+    change("PATCH", path, r#"{"writers": ["eve"]}"#);
+    confirm(&browser);
+    cancel();
+    assert_eq!(json(at, path).unwrap()["writers"], serde_json::json!(["eve"]));
+
+    browser.run("location.hash = '#/nodes/node-0'");
+    browser.until("the node", "document.querySelector('h1')?.textContent == 'node-0'");
+    browser.run(&click("Change its weight"));
+    change("POST", "/v1/nodes/node-0/weight?to=300", "");
+    browser.until("the other weight", "document.querySelector('main').textContent.includes('weight 300')");
+    enter("value", "200");
+    cancel();
+
+    let open_plan = |button: &str, effect: &str| {
+        browser.open(&format!("http://{at}/#/ring"));
+        browser.until("the staged weight", "document.querySelector('main').textContent.includes('Apply now')");
+        // The page can still show the plan from before the last change.
+        wait_for(LIMIT, effect, || {
+            browser.run(&click(button));
+            browser.until("the dialog", "document.querySelector('dialog')");
+            let text = browser.run("return document.querySelector('dialog').textContent").to_string();
+            if text.contains(effect) {
+                return Ok(());
+            }
+            leave_refusal(&browser, "Close");
+            browser.until("no dialog", "!document.querySelector('dialog')");
+            Err(text)
+        });
+    };
+    for (button, effect, zone) in [("Apply now", "becomes the layout", "east"), ("Discard", "are discarded", "west")] {
+        open_plan(button, effect);
+        change("POST", &format!("/v1/nodes/node-0/zone?to={zone}"), "");
+        confirm(&browser);
+        leave_refusal(&browser, "Cancel");
+        browser.until("no dialog", "!document.querySelector('dialog')");
+        assert_eq!(json(at, "/v1/plan").unwrap()["staged"], 2, "{button}");
+    }
+    open_plan("Apply now", "becomes the layout");
+    confirm(&browser);
+    wait_until("the new layout", || json(at, "/v1/plan").unwrap()["staged"].is_null());
 }
 
 #[test]
