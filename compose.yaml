@@ -17,6 +17,12 @@ x-node: &node
   command: [serve, --set=http.listen=0.0.0.0:7480]
   environment:
     MESHWORK_CLUSTER__NAME: meshwork
+    # A new mesh keeps its Redis databases on disk. For a cache, add MESHWORK_CLUSTER__DEFAULT_EVICTION: "on".
+    MESHWORK_CLUSTER__DEFAULT_DURABLE: "true"
+    # Self-healing. A node whose volume was lost takes the place of the member of its name.
+    MESHWORK_CLUSTER__REPLACE_BY_NAME: "true"
+    MESHWORK_CLUSTER__REPLACE_AFTER: 2m
+    MESHWORK_CLUSTER__REMOVE_AFTER: 15m
     MESHWORK_NODE__SHARDS: "1"
     MESHWORK_NODE__DATA_DIR: /var/lib/meshwork
     MESHWORK_TRANSPORT__SEEDS: &seeds mesh-0:7400,mesh-1:7400,mesh-2:7400

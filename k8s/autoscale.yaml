@@ -10,12 +10,11 @@ spec:
     kind: StatefulSet
     name: meshwork
   minReplicaCount: 3
-  # Never set it below the running number: Kubernetes would delete the other pods, with their data.
   maxReplicaCount: 9
   advanced:
     horizontalPodAutoscalerConfig:
       behavior:
-        # A node must hand over its data before its pod ends, so only k8s/scale removes nodes.
+        # Each removal moves data, and keeps the pod's disk. So the example leaves it to k8s/scale.
         scaleDown:
           selectPolicy: Disabled
         scaleUp:

@@ -90,7 +90,7 @@ overrides:
       automountServiceAccountToken: true
       affinity: *affinity
       topologySpreadConstraints: [{topologyKey: rack, labelSelector: {matchLabels: {app.kubernetes.io/name: meshwork}}}]
-      terminationGracePeriodSeconds: 90
+      terminationGracePeriodSeconds: 86490
       initContainers: *init
       containers: *sidecars
       volumes: [{name: scratch}, {secret: {secretName: a}}, {secret: {secretName: c}}, {secret: {secretName: e}}]
@@ -101,11 +101,12 @@ overrides:
       envFrom: *from
       volumeMounts: *mounts
       startupProbe: {failureThreshold: 600, periodSeconds: 5}
-      livenessProbe: {timeoutSeconds: 9}
+      livenessProbe: {timeoutSeconds: 9, terminationGracePeriodSeconds: 90}
       readinessProbe: {initialDelaySeconds: 3}
     NetworkPolicy/meshwork: {spec: {ingress: *ingress, egress: *egress}}
     ServiceMonitor/meshwork: {spec: {endpoints: [{authorization: {credentials: {name: d}}}]}}
     ServiceAccount/own: null
+    RoleBinding/meshwork-scale: {subjects: [{name: own}]}
     PrometheusRule/meshwork: null
     ConfigMap/meshwork-dashboards: null
     Pod/meshwork-test-set:
@@ -127,11 +128,15 @@ new:
       affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: null}}
       topologySpreadConstraints:
         - {topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: ScheduleAnyway}
-        - {topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway}
+        - {topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, minDomains: null}
       volumes: [{name: podinfo}]
     node:
       resources: {requests: {cpu: 100m, memory: 512Mi}}
-      env: [{name: MESHWORK_NODE__SHARDS, value: "1"}, {name: MESHWORK_RESP__ALLOW_PLAINTEXT, value: "true"}]
+      env:
+        - {name: MESHWORK_NODE__SHARDS, value: "1"}
+        - {name: MESHWORK_RESP__ALLOW_PLAINTEXT, value: "true"}
+        - {name: MESHWORK_MEMORY__LIMIT, value: 50%}
+        - {name: MESHWORK_CLUSTER__DEFAULT_DURABLE, value: "true"}
     Job/meshwork-secrets:
       metadata: {annotations: {helm.sh/hook: "pre-install,pre-upgrade"}}
       spec:
@@ -152,6 +157,8 @@ jobs:
   - [{redis: {allowPlaintext: true}}, [ca, tls, admin, password, tokens], "-- redis-cli -h meshwork-redis\n"]
   - [{}, [ca, tls, admin, password, tokens], "512Mi of memory.\nThis release has the small sizes for a trial."]
   - [{memory: 4Gi}, [ca, tls, admin, password, tokens], "4Gi of memory.\nThe pods need"]
+  - [{}, [ca, tls, admin, password, tokens], keeps database 0 on disk]
+  - [{pureCache: true}, [ca, tls, admin, password, tokens], keeps database 0 only in memory]
   - [{redis: {enabled: false}}, [ca, tls, admin], The Redis port is closed]
   - [{certManager: {enabled: true}}, [password, tokens], '"key":"ca.crt"']
   - [{secrets: {tls: own}}, [password, tokens], '"secretName":"own"']
@@ -208,6 +215,7 @@ rejected:
   Set redis.enabled=true: {service: {type: NodePort}}
   set service.type=LoadBalancer: {service: {nodePort: 30379}}
   Set persistence.enabled=true.: {redis: {durable: true}, persistence: {enabled: false}}
+  Remove pureCache or redis.durable: {redis: {durable: true}, pureCache: true}
   Put db0 first: {redis: {durable: true}, settings: {resp: {databases: [a, db0]}}}
   Set its ack to log: {redis: {durable: true}, namespaces: [{name: db0, ack: mem}]}
   or remove redis.allowPlaintext: {redis: {enabled: false, allowPlaintext: true}}

@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import yaml  # type: ignore[import-untyped]
-from checks import selects, settings_of
+from checks import pod_of, selects, settings_of
 
 CHART = pathlib.Path(__file__).resolve().parent / "chart"
 Values = dict[str, Any]
@@ -41,6 +41,7 @@ API_KINDS = {
     "apps/v1": ["StatefulSet"],
     "policy/v1": ["PodDisruptionBudget"],
     "networking.k8s.io/v1": ["NetworkPolicy"],
+    "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding"],
 }
 
 # Each value that no overlay sets, and a text that the output must contain.
@@ -64,6 +65,12 @@ CUSTOM: list[tuple[Values, str]] = [
 # As CUSTOM, but each is rendered alone, because it changes what the others expect.
 ALONE: list[tuple[Values, str]] = [
     ({"openShift": True}, '{"protocol": "UDP", "port": 5353}, {"protocol": "TCP", "port": 5353}'),
+    ({"pureCache": True}, '"86400s"}, {"name": "MESHWORK_CLUSTER__DEFAULT_EVICTION", "value": "on"}'),
+    ({"memory": "1535Mi"}, '"MESHWORK_MEMORY__LIMIT", "value": "50%"'),
+    ({"memory": "1536Mi"}, '"86400s"}, {"name": "MESHWORK_CLUSTER__DEFAULT_DURABLE", "value": "true"}'),
+    ({"stopTimeoutSeconds": 0}, '"automountServiceAccountToken": false, "terminationGracePeriodSeconds": 50,'),
+    ({"requireZones": False, "spreadOverMachines": False}, 'hostname", "whenUnsatisfiable": "ScheduleAnyway"'),
+    ({"networkPolicy": {"apiServer": [{"ipBlock": {"cidr": "10.0.0.1/32"}}]}}, '8443}], "to": [{"ipBlock"'),
     ({"placement": "slots"}, '"MESHWORK_CLUSTER__PLACEMENT", "value": "slots"'),
     ({"placement": "slots"}, '"value": "$(MESHWORK_NODE__NAME).meshwork.'),
     ({"placement": "slots", "legacyDefaults": False}, "meshwork-http,*.meshwork."),
@@ -175,8 +182,9 @@ def case_faults(folder: pathlib.Path) -> Iterator[str]:
         if not done.returncode or advice not in done.stderr:
             yield f"{values} should fail with {advice!r}: {done.stderr}"
     example = yaml.safe_load((CHART.parent / "README.md").read_text().split("<<'YAML'\n")[1].split("YAML\n")[0])
-    if not covers(settings_of(documents(render(example))), {"namespace": [{"name": "default", "ttl_default": "1h"}]}):
-        yield "the example of README.md sets no expiry for database 0"
+    database = {"name": "db0", "ack": "log", "eviction": "none", "ttl_default": "1h"}
+    if not covers(settings_of(documents(render(example))), {"namespace": [database]}):
+        yield "the example of README.md has no durable database 0 with an expiry"
 
 
 def second_mesh_faults() -> Iterator[str]:
@@ -200,7 +208,8 @@ def upgrade_faults() -> Iterator[str]:
     text = render({"commonLabels": {"a": "b"}, "podLabels": {"c": "d"}}, *flags)
     yield from missing_parts("released", text)
     found = objects(text)
-    if sorted(found) != released["objects"] or "MESHWORK_RESP__LISTEN" in text:
+    added = ["Role/meshwork-scale", "RoleBinding/meshwork-scale"]
+    if sorted(found) != sorted(released["objects"] + added) or "MESHWORK_RESP__LISTEN" in text:
         yield f"an upgrade changes the objects, or opens the Redis port: {sorted(found)}"
         return
     spec = found["StatefulSet/meshwork"]["spec"]
@@ -289,6 +298,25 @@ def default_faults() -> Iterator[str]:
             yield "cert-manager may replace the authority of a running mesh"
 
 
+def kept_faults() -> Iterator[str]:
+    """A release of 0.1.4 keeps its database 0, its share of the memory and its machines, until its values change."""
+    installed = documents(render(NEW))
+    pod = pod_of(installed)
+    variables = ("MESHWORK_CLUSTER__DEFAULT_DURABLE", "MESHWORK_MEMORY__LIMIT")
+    pod["containers"][0]["env"] = [it for it in pod["containers"][0]["env"] if it["name"] not in variables]
+    pod["topologySpreadConstraints"][1]["whenUnsatisfiable"] = "ScheduleAnyway"
+    cases: list[tuple[Values, list[str]]] = [
+        ({}, []),
+        ({"memory": "640Mi"}, []),
+        ({"memory": "768Mi", "spreadOverMachines": True}, ["MESHWORK_MEMORY__LIMIT", "DoNotSchedule"]),
+    ]
+    with cluster(installed) as flags:
+        for values, expected in cases:
+            text = render(values, "--is-upgrade", *flags)
+            if (found := [it for it in (*variables, "DoNotSchedule") if it in text]) != expected:
+                yield f"a release of 0.1.4 with {values} gets {found}"
+
+
 def scale_faults() -> Iterator[str]:
     metadata = {"name": "meshwork", "annotations": {"meta.helm.sh/release-name": "release-name"}}
     with cluster([{"kind": "StatefulSet", "metadata": metadata, "spec": {"replicas": 5}}]) as flags:
@@ -303,7 +331,7 @@ def scale_faults() -> Iterator[str]:
 
 
 def main(folder: pathlib.Path) -> int:
-    faults = [*overlay_faults(folder), *value_faults(folder), *scale_faults()]
+    faults = [*overlay_faults(folder), *value_faults(folder), *scale_faults(), *kept_faults()]
     faults += [*case_faults(folder), *second_mesh_faults(), *upgrade_faults(), *job_faults(), *default_faults()]
     for fault in faults:
         print(f"k8s: chart: {fault}", file=sys.stderr)

@@ -11,6 +11,8 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from typing import Any
 
 import yaml
 
@@ -72,11 +74,16 @@ def check(documents, settings, dockerfile):
         labels = spec["template"]["metadata"]["labels"]
         if not selects(spec["selector"]["matchLabels"], labels):
             fault(f"{name}: its selector does not match its pods")
+        required = [it["topologyKey"] for it in pod.get("topologySpreadConstraints", []) if it["whenUnsatisfiable"] == "DoNotSchedule"]
+        needs_zones = "topology.kubernetes.io/zone" in required
+        if "kubernetes.io/hostname" not in required:
+            fault(f"{name}: pods may share a machine while another machine has none")
         for constraint in pod.get("topologySpreadConstraints", []):
             if not selects(constraint["labelSelector"]["matchLabels"], labels):
                 fault(f"{name}: spread over {constraint['topologyKey']} does not match its pods")
             copies = min(settings["cluster"].get("n", 3), spec["replicas"])
-            if constraint["whenUnsatisfiable"] == "DoNotSchedule" and constraint.get("minDomains", 1) < copies:
+            # Where zones are optional, one machine is enough for a trial.
+            if constraint["whenUnsatisfiable"] == "DoNotSchedule" and constraint.get("minDomains", 1) < copies and needs_zones:
                 fault(f"{name}: spread over {constraint['topologyKey']} allows fewer than {copies} domains: set minDomains")
             if constraint["whenUnsatisfiable"] == "DoNotSchedule" and constraint.get("nodeTaintsPolicy") != "Honor":
                 fault(f"{name}: spread over {constraint['topologyKey']} counts tainted machines: set nodeTaintsPolicy")
@@ -110,6 +117,8 @@ def check(documents, settings, dockerfile):
         settings = effective(settings, container)
         check_container(name, container, pod, volumes, configs, settings, fault)
         check_surfaces(name, container, volumes, documents, settings, fault)
+        for problem in stop_faults(name, pod, documents, settings):
+            fault(f"{name}: {problem}")
 
         seeds = settings["transport"]["seeds"]
         base = int(settings["transport"]["listen"].rsplit(":", 1)[1])
@@ -134,6 +143,29 @@ def check(documents, settings, dockerfile):
     if not re.search(r"\bstrip (\S+)$.*^COPY --from=build /build/\1 ", dockerfile, re.M | re.S):
         fault("Dockerfile: the binary of the image is not stripped")
     return faults
+
+
+def stop_faults(name: str, pod: Any, documents: list[Any], settings: Any) -> Iterator[str]:
+    """What keeps a deleted pod from handing over its data, or the mesh from healing."""
+    container = pod["containers"][0]
+    account = next((it["value"] for it in container["env"] if it["name"] == "MESHWORK_POD_ACCOUNT"), None)
+    if account not in [mount["mountPath"] for mount in container["volumeMounts"]]:
+        yield "MESHWORK_POD_ACCOUNT names no mounted volume"
+    rule = {"apiGroups": ["apps"], "resources": ["statefulsets/scale"], "resourceNames": [name], "verbs": ["get"]}
+    roles = [role["metadata"]["name"] for role in of_kind(documents, "Role") if role["rules"] == [rule]]
+    bindings = [it for it in of_kind(documents, "RoleBinding") if it["roleRef"]["name"] in roles]
+    if pod.get("serviceAccountName", "default") not in [it["name"] for binding in bindings for it in binding["subjects"]]:
+        yield "the account of its pods may not read its scale, or may do more"
+    for policy in of_kind(documents, "NetworkPolicy"):
+        if not any({"protocol": "TCP", "port": 6443} in it.get("ports", []) for it in policy["spec"]["egress"]):
+            yield "the network policy blocks the API server"
+    wait = int(settings.get("node", {}).get("leave_timeout", "600s").removesuffix("s"))
+    if pod.get("terminationGracePeriodSeconds", 30) < wait + DRAIN_SECONDS + SPARE_SECONDS:
+        yield "grace is shorter than node.leave_timeout and the drain"
+    if any("terminationGracePeriodSeconds" not in container[probe] for probe in ("startupProbe", "livenessProbe")):
+        yield "a node that hangs would get the long grace period"
+    if not settings["cluster"].keys() >= {"replace_after", "remove_after"}:
+        yield "self-healing is off"
 
 
 def check_container(name, container, pod, volumes, configs, settings, fault):
@@ -268,7 +300,7 @@ def plant(documents, path, value):
 
 def self_test(complete):
     """Breaks good sets in every way the checks claim to see."""
-    names = ("service", "statefulset", "poddisruptionbudget")
+    names = ("service", "statefulset", "poddisruptionbudget", "role")
     good = [document for name in names for document in load(HERE / f"base/{name}.yaml")]
     settings, dockerfile = settings_of(good), (HERE / "Dockerfile").read_text()
     assert check(good, settings, dockerfile) == [], check(good, settings, dockerfile)
@@ -288,6 +320,12 @@ def self_test(complete):
         ((*budget, "spec", "maxUnavailable"), 3),
         ((*budget, "spec", "selector", "matchLabels", "app.kubernetes.io/name"), "other"),
         ((*pod, "terminationGracePeriodSeconds"), 49),
+        ((*pod, "terminationGracePeriodSeconds"), 3600),
+        ((*pod, "serviceAccountName"), "other"),
+        ((*pod, "topologySpreadConstraints", 1, "whenUnsatisfiable"), "ScheduleAnyway"),
+        (("Role", "meshwork-scale", "rules", 0, "resources"), ["statefulsets"]),
+        ((*inside, "livenessProbe", "terminationGracePeriodSeconds"), None),
+        ((*inside, "volumeMounts", 2, "mountPath"), "/elsewhere"),
         ((*pod, "automountServiceAccountToken"), None),
         ((*pod, "enableServiceLinks"), None),
         ((*pod, "securityContext", "runAsNonRoot"), None),
@@ -340,6 +378,7 @@ def self_test(complete):
             ((*pod, "volumes"), [volume for volume in pod_of(whole)["volumes"] if volume["name"] != "tokens"]),
             (("NetworkPolicy", "meshwork", "spec", "ingress", 0, "ports", 0, "endPort"), None),
             (("NetworkPolicy", "meshwork", "spec", "ingress", 1, "ports"), []),
+            (("NetworkPolicy", "meshwork", "spec", "egress", 2), None),
             ((*monitor, "spec", "selector", "matchLabels", "app.kubernetes.io/component"), "other"),
             ((*monitor, "spec", "endpoints", 0, "tlsConfig", "serverName"), "other"),
             ((*certificate, "spec", "uris"), ["meshwork://other/node/*"]),

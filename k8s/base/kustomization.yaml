@@ -6,6 +6,7 @@ resources:
   - service.yaml
   - statefulset.yaml
   - poddisruptionbudget.yaml
+  - role.yaml
 
 # The name ends in a hash of the content, so a changed setting rolls the pods, one at a time.
 configMapGenerator:

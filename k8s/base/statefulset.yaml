@@ -12,6 +12,9 @@ spec:
   minReadySeconds: 10
   updateStrategy:
     type: RollingUpdate
+    # Without this field, a broken pod that is deleted during a rollout returns with the old revision.
+    rollingUpdate:
+      partition: 0
   selector:
     matchLabels:
       app.kubernetes.io/name: meshwork
@@ -22,8 +25,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Drain takes up to 30 s; 20 s more for the rest.
-      terminationGracePeriodSeconds: 50
+      # A node waits up to a day until it can stop without a loss. Drain then takes up to 30 s, and the rest 20 s.
+      terminationGracePeriodSeconds: 86450
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -39,9 +42,11 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: meshwork
+        # A machine gets a second pod only when all machines have one.
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: meshwork
@@ -66,6 +71,14 @@ spec:
                   divisor: "1"
             - name: MESHWORK_TRANSPORT__ADVERTISE
               value: $(POD_IP):7400
+            - name: MESHWORK_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            - name: MESHWORK_POD_ACCOUNT
+              value: /etc/meshwork/account
+            - name: MESHWORK_NODE__LEAVE_TIMEOUT
+              value: 86400s
           ports:
             - name: mesh-0
               containerPort: 7400
@@ -80,12 +93,15 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 60
+            # A node that hangs must not get the long grace period of the pod.
+            terminationGracePeriodSeconds: 50
           livenessProbe:
             exec:
               command: ["meshwork", "check", "--local", "--live"]
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 50
           readinessProbe:
             exec:
               command: ["meshwork", "check", "--local"]
@@ -113,6 +129,9 @@ spec:
             - name: tls
               mountPath: /etc/meshwork/tls
               readOnly: true
+            - name: account
+              mountPath: /etc/meshwork/account
+              readOnly: true
       volumes:
         - name: config
           configMap:
@@ -121,3 +140,17 @@ spec:
           secret:
             secretName: meshwork-tls
             defaultMode: 0440
+        # As the usual token of a pod, but sidecars do not get it.
+        - name: account
+          projected:
+            defaultMode: 0440
+            sources:
+              - serviceAccountToken:
+                  path: token
+              - configMap:
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                    - path: namespace
+                      fieldRef:
+                        fieldPath: metadata.namespace

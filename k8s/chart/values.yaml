@@ -26,10 +26,13 @@ imagePullSecrets: []
 replicas: 3
 # CPUs that each pod requests. A node runs one shard, with one UDP port, for each.
 shards: null
-# Request and limit of each pod. The node takes 75 % of it for data.
+# Request and limit of each pod. The node takes 75 % of it for data, or 50 % with a disk and less than 1.5Gi.
 memory: null
 # Replaces single requests and limits, such as {requests: {cpu: 500m}, limits: {cpu: 2}}. It does not change `shards`.
 resources: {}
+
+# true: the databases of a new mesh are in memory, and evict any key when it is full.
+pureCache: false
 
 # A disk for each pod. Kubernetes rejects a change of these values after the installation.
 persistence:
@@ -63,8 +66,15 @@ regionService:
   enabled: false
   annotations: {}
 
-# true: the pods need three zones. false: the scheduler only prefers to spread them.
+# true: the pods need three zones. false: the scheduler only prefers separate zones.
 requireZones: null
+# Without requireZones. true: a machine gets a second pod only when all machines have one. false: that is a preference.
+# null: true for a new release, and an installed release keeps its choice.
+spreadOverMachines: null
+
+# The longest time for which a deleted pod keeps running, to hand over its data or to wait until the others are in sync.
+# 0: pods stop at once, and need no Role and no API server. Only k8s/scale and guardedRollout then keep the data.
+stopTimeoutSeconds: 86400
 
 # true: Kubernetes replaces no pod after a change. k8s/rollout does, and only while all nodes are up and in sync.
 guardedRollout: false
@@ -77,14 +87,16 @@ whenCutOff: serve
 # It cannot change after the installation. See docs/start/redis-clients.md.
 placement: hash
 
-# The setting `reads` of database 0 in a new mesh: quorum or leased. See docs/operate/namespaces.md.
+# The setting `reads` of the namespace `default` in a new mesh: quorum or leased. See docs/operate/namespaces.md.
 # null: leased for a new release, and an installed release keeps its choice. With Argo CD and `helm template` it is quorum.
 defaultReads: null
 
 # Only pods with the label meshwork-client: "true", and Prometheus, reach the nodes.
 networkPolicy:
   enabled: true
-  # Further rules, as in a NetworkPolicy. Without them, sidecars reach only DNS.
+  # The addresses of the API server, such as [{ipBlock: {cidr: 10.0.0.1/32}}]. Empty: TCP 443, 6443 and 8443 of any host.
+  apiServer: []
+  # Further rules, as in a NetworkPolicy. Without them, sidecars reach only those ports and DNS.
   extraIngress: []
   extraEgress: []
 
@@ -94,7 +106,8 @@ redis:
   # true: clients need no TLS. They still need a password, and tokens with the right `operate` are refused without TLS.
   allowPlaintext: false
   # true: database 0 is the namespace db0, which is on disk and never evicts. Existing keys do not move there.
-  durable: false
+  # null: a new mesh with `persistence` gets that, unless you set pureCache or list `default` in `namespaces`.
+  durable: null
 
 # The Service of the Redis port. Also takes nodePort, externalTrafficPolicy, loadBalancerClass and loadBalancerSourceRanges.
 service:
@@ -152,7 +165,7 @@ serviceAccount:
   # Empty: the name of the mesh with `create`, else the default account.
   name: ""
   annotations: {}
-  # Mounts the account's token, for sidecars. The nodes never call the Kubernetes API.
+  # Mounts the account's token, for sidecars. The nodes get their own, which may read the StatefulSet's scale.
   automount: false
 
 # Replace single fields of the defaults: user and group 65532, a read-only root, and the Pod Security level "restricted".
@@ -165,7 +178,7 @@ openShift: false
 startupProbe: {}    # every 5 s, 60 failures
 livenessProbe: {}   # every 10 s, 6 failures
 readinessProbe: {}  # every 5 s, 2 failures
-# Keep it 20 s above the setting node.drain.
+# The time for the stop itself, after stopTimeoutSeconds. Keep it 20 s above the setting node.drain.
 terminationGracePeriodSeconds: 50
 
 # Additions to the node's container, written as in a pod.

@@ -15,6 +15,8 @@ from api import Failure, wait_for
 from mesh import Mesh
 
 IN_MEMORY, DURABLE = 0, 1
+# The values of the chart that give these two databases.
+TWO_DATABASES = {"redis": {"durable": False}, "namespaces": [{"name": "db1", "ack": "log"}]}
 
 
 class Connection:

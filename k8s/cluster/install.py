@@ -48,8 +48,10 @@ def defaults(mesh: Mesh) -> None:
         expect(mesh.pod_ids(), pods, "the pods after an upgrade without a change")
     mesh.say("upgrades keep the secrets, the pods and the open port")
 
+    redis.call("SET", "durable", "by default")
     mesh.uninstall()
     _follow_notes(mesh, mesh.deploy("install", {}), redis)
+    expect(redis.call("GET", "durable"), "by default", "a key of database 0 after a new install")
     expect(mesh.secrets(), made, "the secrets after a new install")
     expect(mesh.admin("get", "--namespace", "kept", "greeting"), "hello", "a durable key after a new install")
     mesh.say("an uninstall keeps the secrets and the disks")

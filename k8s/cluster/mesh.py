@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import signal
 import time
 from collections.abc import Iterator
 
@@ -131,6 +132,9 @@ class Mesh:
         for name, pod in self.pods().items():
             expect(pod["status"]["containerStatuses"][0]["restartCount"], 0, f"restarts of {name}")
 
+    def signal(self, pod: Object, number: signal.Signals) -> None:
+        os.kill(int(pod["status"]["containerStatuses"][0]["containerID"].removeprefix("process://")), number)
+
     def members(self) -> list[Object]:
         return [it for it in json.loads(self.admin("status", "--output", "json"))["members"] if it["role"] == "member"]
 
@@ -143,7 +147,14 @@ class Mesh:
         expect(sorted(claims), [f"data-{name}" for name in names], "the disks")
 
     def replace_all_pods(self) -> None:
-        self.kubectl("delete", "pod", "--selector", self.selector)
+        """Stops all pods at once. Pods that are only deleted would restart in turn."""
+        count = self.stateful_set()["spec"]["replicas"]
+        self.set_replicas(0)
+        self.set_replicas(count)
+
+    def set_replicas(self, count: int) -> None:
+        """Scales without k8s/scale, as an autoscaler does."""
+        self.kubectl("scale", f"statefulset/{self.name}", f"--replicas={count}")
         self.wait_ready()
 
     def load_keys(self, namespace: str) -> None:

@@ -3,7 +3,7 @@ import re
 import secrets
 
 from api import Object, wait_for
-from clients import Load, Redis
+from clients import TWO_DATABASES, Load, Redis
 from mesh import Mesh, expect, must_fail
 
 
@@ -14,7 +14,7 @@ def _evict(mesh: Mesh, pod: str) -> None:
 
 def tour(mesh: Mesh) -> None:
     """Three zones under load: restart, delete, evict, tier with encryption, grow, shrink, delete all pods."""
-    values: Object = {"requireZones": True, "namespaces": [{"name": "db1", "ack": "log"}]}
+    values: Object = {"requireZones": True, **TWO_DATABASES}
     mesh.deploy("install", values)
     wait_for(lambda: expect({it["zone"] for it in mesh.members()}, {"zone-0", "zone-1", "zone-2"}, "the zones"))
     load = Load(mesh, Redis.of(mesh))

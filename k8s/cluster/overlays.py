@@ -11,7 +11,9 @@ from mesh import KEYS, Mesh, expect, must_fail
 from programs import K8S
 
 COMPONENTS = ("components/redis", "components/cert-manager", "components/guarded-rollout", "monitoring")
-NAMESPACES = '\n[[namespace]]\nname = "db1"\nack = "fsync"\n\n[[namespace]]\nname = "native"\n'
+# The table for `default` keeps database 0 in memory.
+NAMESPACES = "".join(f"\n[[namespace]]\n{it}\n"
+                     for it in ('name = "db1"\nack = "fsync"', 'name = "native"', 'name = "default"'))
 
 
 def _apply(mesh: Mesh, replicas: int, memory_mib: int) -> None:
@@ -32,24 +34,20 @@ def _apply(mesh: Mesh, replicas: int, memory_mib: int) -> None:
     mesh.kubectl("apply", "--kustomize", ".")
 
 
-def _signal(pod: Object, number: signal.Signals) -> None:
-    os.kill(int(pod["status"]["containerStatuses"][0]["containerID"].removeprefix("process://")), number)
-
-
 def _crash(mesh: Mesh, pods: list[Object]) -> None:
     for pod in pods:
-        _signal(pod, signal.SIGKILL)
+        mesh.signal(pod, signal.SIGKILL)
     for pod in pods:
         mesh.api.call("DELETE", f"{mesh.path}/pods/{pod['metadata']['name']}")
 
 
 def _rollout_waits(mesh: Mesh) -> None:
     before, frozen = mesh.pod_ids(), mesh.pods()["meshwork-0"]
-    _signal(frozen, signal.SIGSTOP)
+    mesh.signal(frozen, signal.SIGSTOP)
     with must_fail("The rollout has stopped"):
         mesh.script("rollout", "5s")
     expect(mesh.pod_ids(), before, "the pods after k8s/rollout while one was down")
-    _signal(frozen, signal.SIGCONT)
+    mesh.signal(frozen, signal.SIGCONT)
 
 
 def _lose_a_zone(mesh: Mesh) -> None:

@@ -111,7 +111,9 @@ class Pod:
             self._phase = "Running" if is_main else "Pending"
             self._set_status(spec, state={"running": {"startedAt": began}}, containerID=f"process://{process.pid}")
             self._supervise(spec, container, process)
-            process.stop(self._grace)
+            # A container that fails a probe gets the grace period of that probe.
+            probe = {} if self._deleted.is_set() else spec.get("livenessProbe", {})
+            process.stop(probe.get("terminationGracePeriodSeconds", self._grace))
             reason = "Error" if process.code else "Completed"
             end = {"terminated": {"exitCode": process.code, "reason": reason, "startedAt": began, "finishedAt": _now()}}
             restarts = policy != "Never" if process.code else policy == "Always" and is_main

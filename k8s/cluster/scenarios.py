@@ -9,6 +9,7 @@ import install
 import move
 import operate
 import overlays
+import unguarded
 import upgrade
 from mesh import Mesh
 
@@ -23,6 +24,8 @@ SCENARIOS = {
     "production": Scenario(3, overlays.production),
     "tour": Scenario(3, operate.tour),
     "upgrade": Scenario(3, upgrade.upgrade),
+    "shrink": Scenario(3, unguarded.shrink),
+    "rollout": Scenario(3, unguarded.rollout),
     "defaults": Scenario(1, install.defaults),
     "releases": Scenario(1, install.releases),
     "backup": Scenario(1, operate.backup),

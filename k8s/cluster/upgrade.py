@@ -30,7 +30,8 @@ def _identity(mesh: Mesh) -> Object:
     pod = stateful_set["spec"]["template"]["spec"]
     kinds = "statefulsets,services,configmaps,poddisruptionbudgets,networkpolicies,serviceaccounts,roles,jobs"
     return {
-        "names": mesh.kubectl("get", kinds, "--output=name"),
+        # The Role that reads the scale is new.
+        "names": [it for it in mesh.kubectl("get", kinds, "--output=name").split() if not it.endswith("-scale")],
         "StatefulSet": (stateful_set["metadata"]["uid"], stateful_set["spec"]["selector"]),
         "Services": {name: it["spec"] for name, it in mesh.objects("services").items()},
         "disks": {name: it["spec"] for name, it in mesh.objects("persistentvolumeclaims").items()},

@@ -22,6 +22,9 @@ def faults(services: dict[str, Any]) -> Iterator[str]:
             yield f"{name}: a node takes its name from `hostname`, so set it to {name}"
         if environment["MESHWORK_TRANSPORT__SEEDS"] != ",".join(f"{other}:7400" for other in nodes):
             yield f"{name}: the seeds are not the nodes {list(nodes)}"
+        for setting in ("DEFAULT_DURABLE", "REPLACE_AFTER", "REMOVE_AFTER"):
+            if f"MESHWORK_CLUSTER__{setting}" not in environment:
+                yield f"{name}: MESHWORK_CLUSTER__{setting} is not set"
         disk = volumes.get(environment["MESHWORK_NODE__DATA_DIR"])
         if disk not in prepared - disks:
             yield f"{name}: its data needs a volume of its own, which `setup` mounts too"

@@ -116,9 +116,11 @@ def life(project: Project) -> None:
     project.run("cli", "namespace", "create", "kept", "--ack", "fsync")
     project.run("cli", "check", "rollout", "--wait", "2m")
     project.run("cli", "set", "--namespace", "kept", "greeting", "hello", "--deadline", "30s")
+    project.run("cli", "set", "first", "database", "--deadline", "30s")
     project.down()
 
     project.up()
+    assert project.run("cli", "get", "first", "--deadline", "30s") == "database"
     assert project.run("cli", "get", "--namespace", "kept", "greeting", "--deadline", "30s") == "hello"
     status = f"GET /v1/status HTTP/1.1\r\nHost: localhost:7481\r\nAuthorization: Bearer {token}\r\n\r\n"
     for port, request, expected in (
@@ -129,7 +131,15 @@ def life(project: Project) -> None:
         answer = project.first_line("mesh-1", port, request, ca)
         assert answer.startswith(expected), f"{answer} instead of {expected}"
     project.down()
-    print("k8s: compose rehearsal: three nodes serve, and keep their data, authority and passwords over a restart")
+
+    shutil.rmtree(project.folder / "data-2")
+    project.up()
+    project.run("cli", "check", "rollout", "--wait", "2m")
+    members = json.loads(project.run("cli", "status", "--output", "json"))["members"]
+    assert sorted(it["name"] for it in members if it["partitions"]) == sorted(project.nodes), members
+    assert project.run("cli", "get", "first", "--deadline", "30s") == "database"
+    project.down()
+    print("k8s: compose rehearsal: three nodes serve, and keep their data over a restart and a lost volume")
 
 
 def main(arguments: list[str]) -> None:

@@ -7,7 +7,7 @@
 //! - `output`, `error`, `dry_run`: printing and exit codes. `terminal` escapes user text; `secrets` redacts tokens.
 //! - `log`, `traces`, `signals`, `runtime`: the setup of the process. `version`: the version and the commit.
 //! - `bulk_write`: the writes of `import` and `restore`. `own_writes` tells them from those of other clients.
-//! - `local_http`: requests to the node on this machine. `http_response` parses its answers.
+//! - `local_http`, `kubernetes_api`: requests to the local node and to Kubernetes. `http_response` parses the answers.
 //! - `issuer`: admits joining nodes, and renews certificates. `atomic_file` replaces its files, and that of contexts.
 //!
 //! Results go to stdout, and messages to stderr. A panic ends the process with 101, unless the node contains it: a node
@@ -27,6 +27,7 @@ mod dry_run;
 mod error;
 mod http_response;
 mod issuer;
+mod kubernetes_api;
 mod local_http;
 mod log;
 mod mesh_change;

@@ -60,6 +60,10 @@ stats! {
     remove_after_seconds,
     /// Gauge of the node: 1 if no source has set `cluster.remove_after`.
     remove_after_unset,
+    /// Gauge of the node: 1 while it waits for its turn to stop, and 2 once it has claimed that turn.
+    stop_stage,
+    /// Gauge of the node: a digest of the name of its pod's machine; 0 if it is unknown.
+    machine_digest,
     /// Gauge of the node: 1 while `cluster.when_cut_off` takes it out of service.
     cut_off,
     /// Gauge of the node: 1 if its mesh was founded with all features off, and they do not come on by themselves.

@@ -14,7 +14,7 @@ use meshwork_core::{
     stats::ShardStats,
     wire::{control::NodeStatus, local::LocalLink},
 };
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 /// Why a node has not left the layout.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,6 +120,12 @@ impl NodeHandle {
     #[doc(hidden)]
     pub fn report_renewal(&self, state: RenewalState) {
         self.shared.renewal.store(Arc::new(state));
+    }
+
+    /// Sets `stop_stage` in the node's statistics. Each later request for its status gets the new value.
+    #[doc(hidden)]
+    pub fn report_stop_stage(&self, stage: u64) {
+        self.shared.stop_stage.store(stage, Ordering::SeqCst);
     }
 
     /// Makes `/readyz` fail, so that load balancers send new clients elsewhere. The node serves until [`Self::stop`].

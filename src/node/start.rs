@@ -170,7 +170,7 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
         known: identity.known,
         may_resume: config.node.data_dir.is_none() && config.replaces_by_name(),
         healing: config.healing,
-        founding: Some(worker::control_plane::mesh_settings::founding(&config)),
+        founding: Some(worker::control_plane::mesh_settings::founding(&config.for_founding())),
         actor,
         name: config.node.name.clone(),
         zone: config.node.zone.clone(),

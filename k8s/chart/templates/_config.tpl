@@ -4,7 +4,11 @@
 {{- $file := .Files.Get "files/meshwork.toml" | replace `name = "meshwork"` (printf "name = %q" $name) }}
 {{- regexReplaceAll `"meshwork-(\d)\.meshwork:` $file (printf `"%s-${1}.%s:` $name $name) }}
 {{- $namespaces := .Values.namespaces }}
-{{- if .Values.redis.durable }}
+{{- $isDurable := .Values.redis.durable }}
+{{- range $namespaces }}
+{{- if and (eq (toString .name) "db0") (include "meshwork.foundsDurable" $) }}{{ $isDurable = true }}{{ end }}
+{{- end }}
+{{- if $isDurable }}
 {{- /* The namespace `default` is always in memory, so database 0 moves to another one. */}}
 {{- $durable := dict "name" "db0" "ack" "log" "eviction" "none" }}
 {{- $namespaces = list $durable }}

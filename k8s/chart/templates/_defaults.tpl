@@ -30,6 +30,7 @@ Helm gives an installed release the defaults of the new chart, so a changed defa
   (list $values "shards" (ternary 2 1 $isLegacy))
   (list $values "memory" (ternary "4Gi" "512Mi" $isLegacy))
   (list $values "requireZones" $isLegacy)
+  (list $values "stopTimeoutSeconds" 86400)
   (list $values.redis "enabled" (not $isLegacy))
   (list $values.secrets "create" (not $isLegacy))
 }}

@@ -1,3 +1,4 @@
+{{- include "meshwork.defaults" . }}
 {{- if .Values.networkPolicy.enabled }}
 {{- $name := include "meshwork.name" . }}
 apiVersion: networking.k8s.io/v1
@@ -70,6 +71,18 @@ spec:
         - protocol: TCP
           port: 5353
         {{- end }}
+    {{- if .Values.stopTimeoutSeconds }}
+    - ports:
+        - protocol: TCP
+          port: 443
+        - protocol: TCP
+          port: 6443
+        - protocol: TCP
+          port: 8443
+      {{- with .Values.networkPolicy.apiServer }}
+      to: {{ toJson . }}
+      {{- end }}
+    {{- end }}
     {{- range .Values.regions }}
     {{- /* The shards of a node follow its seed's port. A policy may see the port before or after a load balancer. */}}
     {{- $ports := list 7400 }}

@@ -5,6 +5,8 @@
 {{- $tokens := or .Values.redis.enabled .Values.monitoring.enabled }}
 {{- $knowsZone := or .Values.requireZones (not .Values.legacyDefaults) }}
 {{- $name := include "meshwork.name" . }}
+{{- $stopTimeout := int .Values.stopTimeoutSeconds }}
+{{- $grace := .Values.terminationGracePeriodSeconds | default 50 | int }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -22,6 +24,10 @@ spec:
   minReadySeconds: {{ ternary 10 0 (gt $replicas 1) }}
   updateStrategy:
     type: {{ ternary "OnDelete" "RollingUpdate" .Values.guardedRollout }}
+    {{- if not .Values.guardedRollout }}
+    rollingUpdate:
+      partition: 0
+    {{- end }}
   selector:
     matchLabels:
       {{- include "meshwork.selector" $ | nindent 6 }}
@@ -39,7 +45,7 @@ spec:
         {{- end }}
     spec:
       automountServiceAccountToken: {{ (.Values.serviceAccount).automount | default false }}
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 50 | int }}
+      terminationGracePeriodSeconds: {{ add $stopTimeout $grace }}
       {{- include "meshwork.podFields" . | nindent 6 }}
       {{- range $field := list "priorityClassName" "affinity" "initContainers" }}
       {{- with get $.Values $field }}
@@ -47,7 +53,7 @@ spec:
       {{- end }}
       {{- end }}
       {{- if not (or .Values.legacyDefaults .Values.requireZones .Values.affinity .Values.topologySpreadConstraints) }}
-      {{- /* The scheduler ignores both constraints below on machines without a zone. */}}
+      {{- /* The scheduler ignores the soft constraints below on machines without a zone. */}}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -69,6 +75,9 @@ spec:
           {{- if $.Values.requireZones }}
           whenUnsatisfiable: DoNotSchedule
           minDomains: 3
+          nodeTaintsPolicy: Honor
+          {{- else if and (eq . "kubernetes.io/hostname") (include "meshwork.spreadsOverMachines" $) }}
+          whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           {{- else }}
           whenUnsatisfiable: ScheduleAnyway
@@ -116,6 +125,28 @@ spec:
               {{- end }}
             - name: MESHWORK_TRANSPORT__ADVERTISE
               value: $(POD_IP):7400
+            - name: MESHWORK_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            {{- if $stopTimeout }}
+            - name: MESHWORK_POD_ACCOUNT
+              value: /etc/meshwork/account
+            - name: MESHWORK_NODE__LEAVE_TIMEOUT
+              value: {{ $stopTimeout }}s
+            {{- end }}
+            {{- if include "meshwork.takesHalfTheMemory" . }}
+            - name: MESHWORK_MEMORY__LIMIT
+              value: 50%
+            {{- end }}
+            {{- if include "meshwork.foundsDurable" . }}
+            - name: MESHWORK_CLUSTER__DEFAULT_DURABLE
+              value: "true"
+            {{- end }}
+            {{- if .Values.pureCache }}
+            - name: MESHWORK_CLUSTER__DEFAULT_EVICTION
+              value: "on"
+            {{- end }}
             {{- if lt $replicas 3 }}
             - name: MESHWORK_CLUSTER__BOOTSTRAP_EXPECT
               value: {{ quote $replicas }}
@@ -208,10 +239,12 @@ spec:
             exec:
               command: ["meshwork", "check", "--local", "--live"]
             {{- include "meshwork.probeTimes" (list .Values.startupProbe 5 60) | nindent 12 }}
+            terminationGracePeriodSeconds: {{ $grace }}
           livenessProbe:
             exec:
               command: ["meshwork", "check", "--local", "--live"]
             {{- include "meshwork.probeTimes" (list .Values.livenessProbe 10 6) | nindent 12 }}
+            terminationGracePeriodSeconds: {{ $grace }}
           readinessProbe:
             exec:
               command: ["meshwork", "check", "--local"]
@@ -225,6 +258,11 @@ spec:
             - name: tls
               mountPath: /etc/meshwork/tls
               readOnly: true
+            {{- if $stopTimeout }}
+            - name: account
+              mountPath: /etc/meshwork/account
+              readOnly: true
+            {{- end }}
             {{- if $tokens }}
             - name: tokens
               mountPath: /etc/meshwork/tokens
@@ -262,6 +300,21 @@ spec:
           secret:
             secretName: {{ include "meshwork.secret" (list . "tls") }}
             defaultMode: 0440
+        {{- if $stopTimeout }}
+        - name: account
+          projected:
+            defaultMode: 0440
+            sources:
+              - serviceAccountToken:
+                  path: token
+              - configMap:
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                    - path: namespace
+                      fieldRef:
+                        fieldPath: metadata.namespace
+        {{- end }}
         {{- if $tokens }}
         - name: tokens
           secret:

@@ -26,7 +26,7 @@
 {{- $running := int (dig "spec" "replicas" 0 $installed) }}
 {{- if lt $replicas $running }}
 {{- $mesh := ternary "" (printf "MESH=%s " $name) (eq $name "meshwork") }}
-{{- fail (printf "replicas is %d and the mesh has %d pods, so data would be lost. Set replicas to %d, or first run `%sk8s/scale %d`." $replicas $running $running $mesh $replicas) }}
+{{- fail (printf "replicas is %d, which would shrink the mesh of %d pods. Set replicas to %d, or first run `%sk8s/scale %d`." $replicas $running $running $mesh $replicas) }}
 {{- end }}
 
 {{- if and $installed $values.certManager.enabled (not (include "meshwork.lacksSecret" (list . "ca"))) (include "meshwork.lacksSecret" (list . "authority")) }}
@@ -92,6 +92,9 @@
 {{- fail "secrets.hosts applies only to certificates that the Job makes. Put the names into your own certificate, or into certManager.dnsNames." }}
 {{- end }}
 {{- if $values.redis.durable }}
+{{- if $values.pureCache }}
+{{- fail "pureCache evicts any key, and redis.durable keeps every key. Remove pureCache or redis.durable." }}
+{{- end }}
 {{- if not $values.persistence.enabled }}
 {{- fail "redis.durable needs a disk. Set persistence.enabled=true." }}
 {{- end }}

@@ -57,3 +57,11 @@ spec:
           port: 53
         - protocol: TCP
           port: 53
+    # The API server, whose address differs by cluster.
+    - ports:
+        - protocol: TCP
+          port: 443
+        - protocol: TCP
+          port: 6443
+        - protocol: TCP
+          port: 8443

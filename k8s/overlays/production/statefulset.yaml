@@ -35,6 +35,8 @@ spec:
           env:
             - name: MESHWORK_NODE__DATA_DIR
               value: /var/lib/meshwork/node
+            - name: MESHWORK_CLUSTER__DEFAULT_DURABLE
+              value: "true"
           resources:
             requests:
               cpu: "2"

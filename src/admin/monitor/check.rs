@@ -60,6 +60,7 @@ pub(crate) async fn judge_with_namespaces(
 ) -> CheckReport {
     let mut findings = findings::all(mesh_status);
     findings.extend(findings::healing::too_few_members(&mesh_status.first, namespaces));
+    findings.extend(findings::machines::all(mesh_status, namespaces));
     let returned = mesh_status.first.members.iter().filter(|it| it.role == "removed" && it.health == "alive");
     findings.extend(findings::healing::refused_values(&members::ask(mesh, returned.cloned().collect()).await));
     if namespaces.iter().any(|namespace| !namespace.regions().is_empty())

@@ -6,6 +6,7 @@
 //! - Write a function for it here, and list it in `NODE_RULES` or `MESH_RULES`.
 
 pub(super) mod healing;
+pub(super) mod machines;
 pub(super) mod regions;
 mod settings;
 

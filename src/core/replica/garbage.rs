@@ -40,6 +40,13 @@ impl Replica {
         self.table.set_ceiling(bytes);
     }
 
+    /// See `Shard::approach_memory_limit`.
+    pub(crate) fn approach_memory_limit(&mut self, bytes: u64) -> u64 {
+        self.table.approach_limit(bytes);
+        self.config.memory = self.table.limit();
+        self.config.memory
+    }
+
     /// Turns the cache reserve on or off.
     pub(crate) fn set_cache_reserve(&mut self, is_on: bool) {
         self.table.set_cache_reserve(is_on);

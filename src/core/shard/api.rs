@@ -220,6 +220,13 @@ impl Shard {
         self.cx.replica.set_memory_ceiling(bytes);
     }
 
+    /// Moves the memory limit towards `bytes`, and returns the new limit. Call it until that is `bytes`, because a
+    /// lower limit takes several steps. It never falls below the entries that cannot be evicted.
+    pub fn approach_memory_limit(&mut self, bytes: u64) -> u64 {
+        self.cx.config.memory = self.cx.replica.approach_memory_limit(bytes);
+        self.cx.config.memory
+    }
+
     /// Whether namespaces without eviction must leave a tenth of the memory to the others. On by default.
     pub fn set_cache_reserve(&mut self, is_on: bool) {
         self.cx.replica.set_cache_reserve(is_on);

@@ -659,6 +659,20 @@ impl Memtable {
         self.settle();
     }
 
+    /// Raises the limit to `bytes`, or lowers it by one step. A step takes only memory that eviction can free, so the
+    /// limit stays above the namespaces without eviction.
+    pub(crate) fn approach_limit(&mut self, bytes: u64) {
+        /// One step evicts for a few milliseconds.
+        const STEP_BYTES: u64 = 4 << 20;
+        let usage = self.unevictable_usage();
+        let step = self.limit.saturating_sub(bytes).min(STEP_BYTES).min(usage.limit.saturating_sub(usage.bytes));
+        if bytes > self.limit {
+            self.set_limit(bytes);
+        } else if step > 0 && self.free(step) {
+            self.set_limit(self.limit - step);
+        }
+    }
+
     /// The bytes that count against the limit.
     pub fn accounted(&self) -> u64 {
         self.entries.bytes() + self.large.bytes() + self.sampling.bytes() + self.reserved

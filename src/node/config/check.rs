@@ -3,7 +3,7 @@
 //! `config check` prints all problems at once, and `Node::start` fails if there is any. The checks bind no socket and
 //! write no file.
 
-use super::{Config, Origin, check_region, quantity};
+use super::{Config, Origin, check_region, host_memory};
 use crate::store_key;
 use meshwork_core::{limits::SHARDS_MAX, storage::SHARD_BYTES_MAX};
 use meshwork_transport::{IdentityError, Role, Tokens, at_rest::Keys, region::RegionTrust};
@@ -14,7 +14,7 @@ use std::{fmt, path::Path};
 /// `storage` has the measurement; this figure includes a margin.
 pub(crate) const STORE_BYTES: u64 = 128 << 20;
 /// Least memory of a shard, bytes: below it segments and trees leave no room for entries.
-const SHARD_BYTES_MIN: u64 = 16 << 20;
+pub(crate) const SHARD_BYTES_MIN: u64 = 16 << 20;
 
 /// One thing that keeps a node from starting, or from using its memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,7 +158,7 @@ impl Config {
             add("memory.limit", what);
         }
         let stores = self.node.data_dir.is_some();
-        if let Some(what) = quantity::host_memory().and_then(|host| too_much(memory, stores, host)) {
+        if let Some(what) = host_memory().and_then(|host| too_much(memory, stores, host)) {
             add("memory.limit", what);
         }
         if let Some(tokens) = &self.http_access.tokens

@@ -1,4 +1,5 @@
-//! The durable database 0 of `resp.durable`, and the settings that a `[[namespace]]` table leaves to the mesh.
+//! The durable database 0 of `resp.durable` and `cluster.default_durable`, and the settings that a `[[namespace]]`
+//! table leaves to the mesh.
 
 use super::Config;
 use meshwork_core::{
@@ -30,6 +31,15 @@ impl Config {
             self.without_value_max.push(DURABLE_DATABASE.to_owned());
         }
         Ok(())
+    }
+
+    /// The configuration with which this node founds a mesh. `cluster.default_durable` yields to every setting that
+    /// describes another database 0.
+    pub(crate) fn for_founding(&self) -> Self {
+        let mut founder = Self { resp_durable: true, ..self.clone() };
+        let is_cache = self.default_eviction == "on" || self.namespaces.iter().any(|it| it.name == "default");
+        let is_durable = self.default_durable && !is_cache && founder.apply_durable().is_ok();
+        if is_durable { founder } else { self.clone() }
     }
 
     /// Whether database 0 is a durable `db0`, by `resp.durable` or by a table as the chart writes it.

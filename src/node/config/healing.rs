@@ -16,12 +16,6 @@ pub(super) fn read(read: &Reader<'_>) -> Result<HealingConfig, ConfigError> {
     Ok(healing)
 }
 
-/// See `Config::leave_on_sigterm`.
-pub(super) fn read_leave(read: &Reader<'_>) -> Result<Option<Duration>, ConfigError> {
-    let timeout = read.parsed("node.leave_timeout", quantity::parse_duration)?;
-    Ok(read.boolean("node.leave_on_sigterm").then_some(timeout))
-}
-
 /// Why `cluster.replace_after` has no effect, if it is set.
 pub(super) fn idle_replacement(healing: &HealingConfig, is_manual: bool) -> Option<String> {
     let replace_after = healing.replace_after?;

@@ -7,6 +7,7 @@
 //! `schema` defines every setting, `layers` merges their sources, and `live` lists those that a running node can
 //! reload.
 
+mod cgroup;
 mod check;
 mod code;
 mod databases;
@@ -23,8 +24,11 @@ mod region_table;
 mod schema;
 mod tier;
 
+pub(crate) use cgroup::HostMemory;
+#[doc(hidden)]
+pub use cgroup::host_memory;
 pub use check::ConfigProblem;
-pub(crate) use check::STORE_BYTES;
+pub(crate) use check::{SHARD_BYTES_MIN, STORE_BYTES};
 pub(crate) use databases::DURABLE_DATABASE;
 pub use error::ConfigError;
 pub(crate) use host::is_in_ram;
@@ -34,9 +38,7 @@ pub use live::Reloaded;
 pub use meshwork_core::config::{HealingConfig, WhenCutOff};
 pub(crate) use placement::placement_text;
 pub use quantity::MemoryLimit;
-#[doc(hidden)]
-pub use quantity::host_memory;
-pub(crate) use quantity::{format_bytes, usable_memory};
+pub(crate) use quantity::format_bytes;
 pub(crate) use region_table::check_region;
 pub use tier::TierSection;
 
@@ -169,6 +171,10 @@ pub struct Config {
     pub node: NodeSection,
     /// How long the binary waits for the node to leave the layout after SIGTERM; `None`: it stays a member.
     pub leave_on_sigterm: Option<Duration>,
+    /// How long the binary in a pod waits after SIGTERM, for its leave or for its turn to stop.
+    pub leave_timeout: Duration,
+    /// The machine of this node's pod, from `MESHWORK_MACHINE`.
+    pub(crate) machine: Option<String>,
     /// Bytes a second for range transfer to this node, and as many for its repair.
     pub transfer_rate: u64,
     /// `cluster.placement = "slots"`: a key's Redis slot selects its partition.
@@ -209,6 +215,8 @@ pub struct Config {
     pub resp_databases: Vec<String>,
     /// Whether database 0 is the durable namespace `db0`.
     pub resp_durable: bool,
+    /// `cluster.default_durable`: as `resp_durable`, but only in a mesh that this node founds.
+    pub default_durable: bool,
     /// Whether the Redis port emulates Redis Cluster.
     pub resp_cluster: bool,
     /// Whether each node of that cluster lists and counts only a share of the keys.
@@ -293,10 +301,11 @@ impl Config {
         sets: &[String],
     ) -> Result<Self, ConfigError> {
         let environment: Vec<(String, String)> = environment.into_iter().collect();
-        let zone = environment.iter().find(|(name, _)| name == "MESHWORK_ZONE").map(|(_, zone)| zone.clone());
+        let variable = |wanted: &str| environment.iter().find(|(name, _)| name == wanted).map(|(_, text)| text.clone());
+        let (zone, machine) = (variable("MESHWORK_ZONE"), variable("MESHWORK_MACHINE").filter(|it| !it.is_empty()));
         let mut layers = Layers::read(path, environment, sets)?;
         fill_from_host(&mut layers, zone);
-        Self::from_layers(&layers)
+        Ok(Self { machine, ..Self::from_layers(&layers)? })
     }
 
     fn from_layers(layers: &Layers) -> Result<Self, ConfigError> {
@@ -307,6 +316,7 @@ impl Config {
             let below = 1u16 << partitions.ilog2();
             return Err(read.bad("cluster.partitions", format!("take a power of two: {below} or {}", below * 2)));
         }
+        let leave_timeout = read.parsed("node.leave_timeout", quantity::parse_duration)?;
         let mut config = Self {
             cluster: ClusterSection {
                 name: read.name("cluster.name", "set cluster.name to the cluster in this node's certificate")?,
@@ -333,7 +343,9 @@ impl Config {
                 named.ok_or_else(|| "must be \"quorum\" or \"leased\": choose one, or leave it out".to_owned())
             })?,
             healing: healing::read(&read)?,
-            leave_on_sigterm: healing::read_leave(&read)?,
+            leave_on_sigterm: read.boolean("node.leave_on_sigterm").then_some(leave_timeout),
+            leave_timeout,
+            machine: None,
             node: NodeSection {
                 name: read.name("node.name", "this host has no name: set node.name")?,
                 zone: read.bounded("node.zone", ZONE_BYTES_MAX)?,
@@ -401,6 +413,7 @@ impl Config {
                 namespace.check(namespace.n).map_err(|error| error.to_string())
             })?,
             resp_durable: read.boolean("resp.durable"),
+            default_durable: read.boolean("cluster.default_durable"),
             resp_cluster: read.parsed("resp.cluster_mode", |text| match text {
                 "off" => Ok(false),
                 "cluster" | "redirect" | "emulated" => Ok(true),
@@ -480,6 +493,9 @@ impl Config {
             if !layers.with_value_max.contains(&namespace.name) {
                 config.without_value_max.push(namespace.name.clone());
             }
+        }
+        if config.default_durable && config.node.data_dir.is_none() {
+            return Err(read.bad("cluster.default_durable", "this node has no disk: set node.data_dir".to_owned()));
         }
         config.apply_durable().map_err(|reason| read.bad("resp.durable", reason.to_owned()))?;
         config.sources = (layers.values.iter())

@@ -1,7 +1,8 @@
 //! Parses and formats sizes and durations, such as `256MiB`, `75%` and `10m`.
 
+use super::cgroup::usable_memory;
 use meshwork_transport::quantity::{self, Kilo};
-use std::{fmt, path::Path, time::Duration};
+use std::{fmt, time::Duration};
 
 /// How much memory a node may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +28,14 @@ impl MemoryLimit {
 
     /// The limit in bytes on this host.
     pub fn bytes(self) -> u64 {
+        self.bytes_of(|| usable_memory().unwrap_or(HOST_BYTES_GUESSED))
+    }
+
+    /// The limit in bytes for a process that may use `host` bytes.
+    pub(crate) fn bytes_of(self, host: impl FnOnce() -> u64) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
-            Self::Percent(percent) => usable_memory().unwrap_or(HOST_BYTES_GUESSED) / 100 * u64::from(percent),
+            Self::Percent(percent) => host() / 100 * u64::from(percent),
         }
     }
 }
@@ -73,49 +79,6 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
 /// The assumed memory of a host that does not report its RAM.
 const HOST_BYTES_GUESSED: u64 = 4 << 30;
 
-/// The memory that this process may use: the lowest of RAM and the limits of its cgroup and all ancestors. `None`:
-/// unknown.
-pub fn host_memory() -> Option<u64> {
-    lowest_limit(&["memory.max"])
-}
-
-/// As `host_memory`, but also within `memory.high`, above which the kernel throttles the process.
-pub(crate) fn usable_memory() -> Option<u64> {
-    lowest_limit(&["memory.max", "memory.high"])
-}
-
-fn lowest_limit(files: &[&str]) -> Option<u64> {
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    cgroup_limit(Path::new("/sys/fs/cgroup"), &groups, files).into_iter().chain(super::host::ram_bytes()).min()
-}
-
-/// The lowest limit of `groups` and their ancestors below `mount`. `files` names the limits of cgroup v2.
-fn cgroup_limit(mount: &Path, groups: &str, files: &[&str]) -> Option<u64> {
-    let mut smallest: Option<u64> = None;
-    let mut read = |path: &Path| {
-        if let Some(limit) = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<u64>().ok()) {
-            smallest = Some(smallest.map_or(limit, |least| least.min(limit)));
-        }
-    };
-    for line in groups.lines() {
-        let mut parts = line.splitn(3, ':');
-        let (Some(_), Some(controllers), Some(group)) = (parts.next(), parts.next(), parts.next()) else { continue };
-        let (root, files) = match controllers {
-            "" => (mount.to_owned(), files),
-            some if some.split(',').any(|name| name == "memory") => {
-                (mount.join("memory"), &["memory.limit_in_bytes"][..])
-            }
-            _ => continue,
-        };
-        let own = root.join(group.trim_start_matches('/'));
-        // Inside a container the group named here may not be visible: the root then is the container's own.
-        for path in own.ancestors().take_while(|path| path.starts_with(&root)) {
-            files.iter().for_each(|file| read(&path.join(file)));
-        }
-    }
-    smallest
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -139,17 +102,6 @@ mod tests {
         for bad in ["10", "m", "10 weeks"] {
             assert!(parse_duration(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn the_lowest_limit_of_a_cgroup_and_its_ancestors_counts() {
-        let mount = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(mount.path().join("slice/unit")).unwrap();
-        for (file, limit) in [("unit/memory.max", "max"), ("unit/memory.high", "300"), ("memory.max", "500")] {
-            std::fs::write(mount.path().join("slice").join(file), format!("{limit}\n")).unwrap();
-        }
-        let limit = |files: &[&str]| cgroup_limit(mount.path(), "0::/slice/unit\n", files);
-        assert_eq!((limit(&["memory.max"]), limit(&["memory.max", "memory.high"])), (Some(500), Some(300)));
     }
 
     #[test]

@@ -111,6 +111,15 @@ pub(crate) const SETTINGS: &[Setting] = &[
          node, and fixed once the mesh exists.",
     ),
     setting(
+        "cluster.default_durable",
+        Kind::Boolean,
+        Some("false"),
+        "",
+        "Whether a new mesh keeps database 0 on disk, as with resp.durable. An existing mesh keeps its database 0. So does a \
+         new one with default_eviction = \"on\", a [[namespace]] table for \"default\", or another first name in \
+         resp.databases.",
+    ),
+    setting(
         "cluster.bootstrap_expect",
         Kind::Integer,
         Some("3"),
@@ -223,7 +232,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Kind::Text,
         Some("\"10m\""),
         "",
-        "The longest wait for that leave. The node then stops, and the other owners rebuild its copies.",
+        "The longest wait for that leave, and in Kubernetes for the turn to restart. The node then stops, and the other \
+         owners rebuild its copies.",
     ),
     setting(
         "node.transfer_rate",
@@ -288,7 +298,7 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Some("\"75%\""),
         "",
         "Hard limit of all shards together: a size like \"256MiB\", or a share of the cgroup's limit or RAM. With node.data_dir the \
-         store takes up to 128 MiB beside it: on less than 1.5 GiB take \"50%\".",
+         store takes up to 128 MiB beside it: on less than 1.5 GiB take \"50%\". The node follows a change of the cgroup's limit.",
     ),
     setting(
         "memory.cache_reserve",

@@ -191,6 +191,8 @@ pub(crate) struct Shared {
     closed: AtomicBool,
     /// The node still serves, but will stop soon.
     is_about_to_stop: AtomicBool,
+    /// See `ShardStats::stop_stage`.
+    pub(crate) stop_stage: AtomicU64,
     panicked: AtomicBool,
     /// During shutdown, the number of shards that have stopped coordinating.
     resigned: AtomicUsize,
@@ -251,6 +253,7 @@ impl Shared {
             phase: watch::Sender::new(Phase::Running),
             closed: AtomicBool::new(false),
             is_about_to_stop: AtomicBool::new(false),
+            stop_stage: AtomicU64::new(0),
             panicked: AtomicBool::new(false),
             resigned: AtomicUsize::new(0),
             drained: AtomicUsize::new(0),
@@ -301,6 +304,8 @@ impl Shared {
         let current = self.stats();
         status.stats.memory_limit_bytes = current.memory_limit_bytes;
         status.stats.unevictable_limit_bytes = current.unevictable_limit_bytes;
+        // Nodes that take turns to stop rely on the stage of this moment.
+        status.stats.stop_stage = self.stop_stage.load(Ordering::SeqCst);
         let namespace_stats = self.namespace_stats();
         let mesh = self.mesh_settings.borrow().settings.clone();
         let figures = request_stats::figures(&namespace_stats, &self.predictions.load());

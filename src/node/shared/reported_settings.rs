@@ -14,6 +14,7 @@ pub(super) fn report(config: &Config, mesh: &MeshSettings, stats: &mut ShardStat
     stats.is_issuer = config.issuer_dir.is_some().into();
     let is_unset = config.healing.remove_after.is_none() && config.origin("cluster.remove_after") == Origin::Default;
     stats.remove_after_unset = is_unset.into();
+    stats.machine_digest = config.machine.clone().map_or(0, |machine| digest([machine].into_iter()));
     if config.resp.is_some() {
         stats.resp_allows_plaintext = config.resp_allows_plaintext.into();
         let renamed = renamed_databases(config, mesh);

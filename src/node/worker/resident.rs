@@ -4,16 +4,20 @@
 //! threshold up to the bound, the ceiling falls linearly from the shard's limit to zero. It follows from the last
 //! measurement alone, so a small excess that lasts evicts only a small share.
 //!
+//! The bound and the limits of the shards follow the limit of the cgroup, which may change while the node runs.
+//!
 //! Only anonymous memory counts, because the kernel can drop the pages of files. The watch is off unless the program
 //! calls `bound_resident_memory`: the memory of a program that embeds a node is not the node's.
 
 use crate::allocator;
-use crate::config::{Config, STORE_BYTES, usable_memory};
+use crate::config::{Config, HostMemory, MemoryLimit, SHARD_BYTES_MIN, STORE_BYTES};
 use meshwork_core::{shard::Shard, time::Mono};
 use std::{fs::File, os::unix::fs::FileExt, sync::OnceLock, time::Duration};
 
 /// A busy shard measures this often. A measurement takes a few microseconds.
 const MEASURE_EVERY: Duration = Duration::from_millis(10);
+/// Each shard reads the limit of the cgroup this often.
+const READ_HOST_EVERY: Duration = Duration::from_secs(1);
 const WARN_EVERY: Duration = Duration::from_secs(600);
 /// The process may take this percentage of `memory.limit` beside it, and `PROCESS_BYTES`.
 const OVERHEAD_PERCENT: u64 = 15;
@@ -23,14 +27,41 @@ const SLOPE_BYTES: u64 = 8 << 20;
 /// The bound leaves 1/`HOST_SHARE` of the container to sockets and the pages of files.
 const HOST_SHARE: u64 = 16;
 
-static BOUND: OnceLock<ResidentBound> = OnceLock::new();
+static SIZING: OnceLock<Sizing> = OnceLock::new();
 
 /// Declares that this process runs only the node of `config`. The node then also evicts by the resident memory of the
 /// process, and a small node returns freed memory sooner. Call it before the node starts.
 pub fn bound_resident_memory(config: &Config) {
     #[cfg(feature = "mimalloc")]
     crate::purge_delay::fit_to(config.memory.bytes());
-    BOUND.get_or_init(|| ResidentBound::new(config.memory.bytes(), config.node.data_dir.is_some(), usable_memory()));
+    SIZING.get_or_init(|| {
+        let (host, has_store) = (HostMemory::usable(), config.node.data_dir.is_some());
+        let (first_host, shards) = (host.read(), u64::from(config.node.shards.max(1)));
+        Sizing { setting: config.memory, first_limit: config.memory.bytes(), first_host, has_store, shards, host }
+    });
+}
+
+/// The inputs of the node's limit and bound.
+#[derive(Debug)]
+struct Sizing {
+    setting: MemoryLimit,
+    /// The limit at the start, and the memory that the process could use then.
+    first_limit: u64,
+    first_host: Option<u64>,
+    has_store: bool,
+    shards: u64,
+    host: HostMemory,
+}
+
+impl Sizing {
+    /// The limit of the node while its process may use `host` bytes. It follows the setting as far as the formula fits.
+    fn limit(&self, host: u64) -> u64 {
+        let beside = PROCESS_BYTES + if self.has_store { STORE_BYTES } else { 0 };
+        let fitting = host.saturating_sub(beside) / (100 + OVERHEAD_PERCENT) * 100;
+        // The operator has accepted the first limit with the first amount of memory.
+        let least = if Some(host) >= self.first_host { self.first_limit } else { self.shards * SHARD_BYTES_MIN };
+        self.setting.bytes_of(|| host).min(fitting).max(least)
+    }
 }
 
 /// Two levels of the anonymous memory of the process, in bytes.
@@ -58,10 +89,15 @@ impl ResidentBound {
 
 /// The watch of one shard.
 pub(super) struct ResidentWatch {
+    sizing: &'static Sizing,
+    /// The memory that the process may use, by the last reading.
+    host: Option<u64>,
+    read_host_at: Mono,
     bound: ResidentBound,
     statm: File,
-    /// The limit of the shard.
+    /// The limit of the shard, and the limit that it should have.
     memory: u64,
+    wanted: u64,
     measure_at: Mono,
     /// `None`: another shard warns for the node.
     warn_at: Option<Mono>,
@@ -70,8 +106,18 @@ pub(super) struct ResidentWatch {
 impl ResidentWatch {
     /// `None`: the process has no bound, or the system has no `/proc`.
     pub(super) fn new(shard: u16, memory: u64) -> Option<Self> {
-        let (bound, statm) = (*BOUND.get()?, File::open("/proc/self/statm").ok()?);
-        Some(Self { bound, statm, memory, measure_at: Mono::default(), warn_at: (shard == 0).then(Mono::default) })
+        let (sizing, statm) = (SIZING.get()?, File::open("/proc/self/statm").ok()?);
+        Some(Self {
+            sizing,
+            host: sizing.first_host,
+            read_host_at: Mono::default(),
+            bound: ResidentBound::new(sizing.first_limit, sizing.has_store, sizing.first_host),
+            statm,
+            memory,
+            wanted: memory,
+            measure_at: Mono::default(),
+            warn_at: (shard == 0).then(Mono::default),
+        })
     }
 
     /// Whether `measure` is due.
@@ -80,9 +126,27 @@ impl ResidentWatch {
         self.measure_at <= now
     }
 
-    /// Measures the process, and sets the shard's ceiling.
+    /// Derives the bound and the wanted limit again, if the limit of the cgroup has changed.
+    fn follow_host(&mut self) {
+        let Some(host) = self.sizing.host.read().filter(|host| Some(*host) != self.host) else { return };
+        let limit = self.sizing.limit(host);
+        (self.host, self.wanted) = (Some(host), limit / self.sizing.shards);
+        self.bound = ResidentBound::new(limit, self.sizing.has_store, self.host);
+        if self.warn_at.is_some() {
+            tracing::info!(cgroup_mib = host >> 20, limit_mib = limit >> 20, "the limit of the cgroup has changed");
+        }
+    }
+
+    /// Measures the process, and sets the shard's limit and ceiling.
     pub(super) fn measure(&mut self, now: Mono, shard: &mut Shard) {
         self.measure_at = now + MEASURE_EVERY;
+        if self.read_host_at <= now {
+            self.read_host_at = now + READ_HOST_EVERY;
+            self.follow_host();
+        }
+        if self.memory != self.wanted {
+            self.memory = shard.approach_memory_limit(self.wanted);
+        }
         let resident = anonymous_bytes(&self.statm).unwrap_or(0);
         let ceiling = self.bound.ceiling(resident, self.memory);
         shard.set_memory_ceiling(ceiling);

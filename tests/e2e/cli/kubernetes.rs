@@ -1,4 +1,6 @@
-//! `meshwork cert kubernetes` against a mock API server on loopback.
+//! `meshwork cert kubernetes`, and nodes in pods, against a mock API server on loopback.
+
+mod pods;
 
 use crate::support::command::{CommandOutput, finish};
 use crate::support::{process::binary, wait::LIMIT};
@@ -24,6 +26,8 @@ struct Namespace {
     home: tempfile::TempDir,
     tls: Arc<ServerConfig>,
     secrets: Mutex<BTreeMap<String, Value>>,
+    /// The size of the StatefulSet `node`; `None`: it has been uninstalled.
+    replicas: Mutex<Option<u32>>,
 }
 
 impl Namespace {
@@ -37,7 +41,8 @@ impl Namespace {
             .with_no_client_auth()
             .with_single_cert(chain, PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap())
             .unwrap();
-        let namespace = Self { home: tempfile::tempdir().unwrap(), tls: Arc::new(tls), secrets: Mutex::default() };
+        let (home, tls) = (tempfile::tempdir().unwrap(), Arc::new(tls));
+        let namespace = Self { home, tls, secrets: Mutex::default(), replicas: Mutex::default() };
         for (file, text) in [("ca.crt", authority.pem()), ("token", "job\n"), ("namespace", "cache")] {
             namespace.write(file, text);
         }
@@ -96,6 +101,13 @@ impl Namespace {
         }
         let mut secrets = self.secrets.lock().unwrap();
         let request = head[0].trim_end_matches(" HTTP/1.1");
+        if request == "GET /apis/apps/v1/namespaces/cache/statefulsets/node/scale" {
+            return match *self.replicas.lock().unwrap() {
+                None => (403, Value::Null),
+                Some(0) => (200, json!({ "kind": "Scale", "spec": {} })),
+                Some(replicas) => (200, json!({ "kind": "Scale", "spec": { "replicas": replicas } })),
+            };
+        }
         if let Some(name) = request.strip_prefix("GET /api/v1/namespaces/cache/secrets/") {
             return secrets.get(name).map_or((404, Value::Null), |secret| (200, secret.clone()));
         }

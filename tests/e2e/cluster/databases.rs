@@ -3,7 +3,7 @@
 use crate::support::{
     mesh::{Mesh, Plan},
     resp::{self, Client},
-    wait::wait_until,
+    wait::{LIMIT, wait_until},
 };
 use serde_json::Value;
 
@@ -20,6 +20,31 @@ fn settings(mesh: &Mesh, name: &str) -> Value {
 
 fn admin(mesh: &Mesh, line: &str) -> crate::support::command::CommandOutput {
     mesh.admin(&Vec::from_iter(line.split(' ').chain(["--deadline", "20s"])))
+}
+
+#[test]
+fn default_durable_puts_database_0_on_disk_only_in_a_new_mesh() {
+    let table = "[[namespace]]\nname = \"default\"\nttl_default = \"1h\"\n";
+    let (usual, cache) = ("cluster.default_eviction=volatile", "cluster.default_eviction=on");
+    for (is_new, tables, set, is_durable) in
+        [(true, "", usual, true), (false, "", usual, false), (true, table, usual, false), (true, "", cache, false)]
+    {
+        let mut mesh = Mesh::planned(Plan { nodes: 1, kept: true, sets: vec![REDIS, set], tables, ..Plan::default() });
+        for (has_setting, command) in [(is_new, "SET greeting hello"), (true, "GET greeting")] {
+            let mut serve = mesh.serve(0);
+            serve.arg(format!("--set=cluster.default_durable={has_setting}"));
+            mesh.launch_as(0, serve);
+            mesh.settle();
+            let answer = redis(&mesh, 0).ask(command);
+            assert!(answer == "+OK" || answer.contains("hello") == is_durable, "{command}: {answer}");
+            assert_eq!(settings(&mesh, "db0").is_null(), !is_durable);
+            let mut process = mesh.nodes[0].process.take().unwrap();
+            process.signal(libc::SIGINT);
+            assert!(process.wait(LIMIT).success());
+            // The log names the Redis port of this process.
+            std::fs::remove_file(mesh.home().join("node-0.log")).unwrap();
+        }
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! What the shards account is checked in core after every input; here the whole process counts:
 //! allocator, connections, threads. By default a short load against a small limit; `MESHWORK_LONG=1` takes a minute.
 
+mod resize;
 mod volatile;
 
 use crate::support::{

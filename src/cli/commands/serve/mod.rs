@@ -5,8 +5,10 @@
 //! that stop. SIGHUP reloads the configuration and the certificates.
 
 pub(super) mod http;
+mod pod;
 pub(super) mod resp;
 mod sigterm;
+mod stop_turn;
 mod systemd;
 
 use crate::args::NodeArgs;
@@ -69,6 +71,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
         }
     };
     http::serve(&node, &files);
+    let pod = pod::Pod::of(&node);
     options.cluster = cluster.then(|| node.addresses().advertise.ip());
     options.sentinel = (!options.sentinel_masters.is_empty()).then(|| node.addresses().advertise.ip());
     let gateway = resp.map(|address| resp::serve(address, node.link(), &files, options)).transpose()?;
@@ -99,7 +102,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
                 systemd::notify("STOPPING=1");
                 if signal == "SIGTERM" {
                     tokio::select! {
-                        () = sigterm::prepare_stop(&node, output) => {}
+                        () = sigterm::prepare_stop(&node, pod.as_ref(), output) => {}
                         why = node.stopped() => break why,
                         signal = signals.next() => return Err(ended_at_once(signal)),
                     }
