@@ -5,10 +5,11 @@
 use super::format::{Header, MeshHeader, SavedToken};
 use super::header_of;
 use crate::Error;
+use crate::manage::certificates::CertificateList;
 use crate::manage::mesh_settings::{self, Survey};
 use crate::manage::{namespaces, tokens::TokenList};
-use meshwork_client::Mesh;
-use meshwork_core::mesh_settings::{MeshSettings, SettingsChange, TokenId, usual_namespace};
+use meshwork_client::{ClientControl, ControlReply, Mesh};
+use meshwork_core::mesh_settings::{Certificate, MeshSettings, Revocation, SettingsChange, TokenId, usual_namespace};
 use meshwork_core::time::Wall;
 
 fn hex(token: &TokenId) -> String {
@@ -17,7 +18,7 @@ fn hex(token: &TokenId) -> String {
 
 fn token_id(hex: &str) -> Result<TokenId, Error> {
     blake3::Hash::from_hex(hex).map(Into::into).map_err(|_| Error::Invalid {
-        what: "the backup has a malformed hash of a token".to_owned(),
+        what: "the backup has a malformed hash of a token or a key".to_owned(),
         next: "use another backup".to_owned(),
     })
 }
@@ -80,6 +81,10 @@ pub async fn capture(mesh: &Mesh) -> Result<(MeshHeader, Vec<String>), Error> {
     header.databases = databases_in(&survey);
     header.revoked_tokens = survey.settings.revoked_tokens().map(hex).collect();
     header.nodes = node_ids(&survey).collect();
+    let certificates = survey.settings.certificates();
+    header.authority = authority(mesh).await?;
+    header.revoked_keys = certificates.revoked_keys().map(|(key, holder, _)| (hex(key), holder.to_owned())).collect();
+    header.revoked_holders = certificates.revoked_holders().map(|(holder, at)| (holder.to_owned(), at.0)).collect();
     let absent = |name| format!("{name} does not answer, so the backup lacks any token that only its files have");
     let mut warnings = Vec::from_iter(survey.absent.iter().map(|member| absent(&member.name)));
     for token in tokens {
@@ -123,6 +128,39 @@ pub fn token_changes(saved: &MeshHeader, list: &TokenList, now: Wall) -> Result<
         changes.insert(0, SettingsChange::Tokens { add: None, end: revoked, overlap_ms: 0 });
     }
     Ok(changes)
+}
+
+/// The id that the mesh has from its authority.
+async fn authority(mesh: &Mesh) -> Result<String, Error> {
+    match mesh.control(ClientControl::Routing).await? {
+        ControlReply::Routing(Some(routing)) => Ok(format!("{:032x}", routing.cluster.0)),
+        ControlReply::Routing(None) => Err(Error::Refused {
+            what: "the node has no layout yet".to_owned(),
+            next: "see what it waits for: `meshwork status`".to_owned(),
+        }),
+        _ => Err(Error::UnexpectedReply),
+    }
+}
+
+/// The change that revokes the revoked certificates of a backup, if the mesh has the same authority. `own` is the
+/// certificate of the caller.
+///
+/// # Errors
+/// As `CertificateList::read` and `CertificateList::revoke`, or a hash in the backup is malformed.
+pub async fn certificate_change(
+    mesh: &Mesh,
+    saved: &MeshHeader,
+    own: &Certificate,
+) -> Result<Option<SettingsChange>, Error> {
+    let holders = saved.revoked_holders.iter().map(|(holder, at)| Revocation::Holder(holder.clone(), Wall(*at)));
+    let mut revocations = Vec::from_iter(holders);
+    for (key, holder) in &saved.revoked_keys {
+        revocations.push(Revocation::Key(Certificate { key: token_id(key)?, holder: holder.clone(), issued: Wall(0) }));
+    }
+    if revocations.is_empty() || saved.authority != authority(mesh).await? {
+        return Ok(None);
+    }
+    CertificateList::read(mesh).await?.revoke(revocations, own).map(Some)
 }
 
 #[cfg(test)]

@@ -12,10 +12,13 @@ use meshwork_core::{
     time::Wall,
     wire::control::SettingsReport,
 };
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The hexadecimal digits of a key's id in output.
 const ID_DIGITS: usize = 16;
+/// A mesh of `init` turns the feature on within this time after its last join.
+const FEATURE_WITHIN: Duration = Duration::from_secs(5);
+const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// The id of a key, as commands show it.
 #[must_use]
@@ -23,11 +26,15 @@ pub fn id_of(key: &KeyId) -> String {
     blake3::Hash::from(*key).to_hex()[..ID_DIGITS].to_owned()
 }
 
-/// This machine's time.
+/// The mesh's time.
+fn now(mesh: &Mesh) -> Wall {
+    Wall(0) + mesh.default_namespace().now()
+}
+
+/// The latest time that a certificate can have so far, by the clocks of the mesh and of this machine.
 #[must_use]
-pub fn now() -> Wall {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Wall(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+pub fn latest_time(mesh: &Mesh) -> Wall {
+    now(mesh).max(Wall(0) + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 fn is_feature_on(status: &NodeStatus) -> bool {
@@ -60,6 +67,7 @@ pub struct CertificateList {
     pub survey: Survey,
     /// The status of a node.
     pub status: NodeStatus,
+    read_at: Wall,
 }
 
 impl CertificateList {
@@ -68,7 +76,12 @@ impl CertificateList {
     /// # Errors
     /// As `Survey::take`; or the caller is no administrator, or the feature is off.
     pub async fn read(mesh: &Mesh) -> Result<Self, Error> {
-        let (survey, status) = (Survey::take(mesh).await?, rpc::status(mesh).await?);
+        let (mut status, begun) = (rpc::status(mesh).await?, Instant::now());
+        while !is_feature_on(&status) && begun.elapsed() < FEATURE_WITHIN {
+            tokio::time::sleep(ASK_EVERY).await;
+            status = rpc::status(mesh).await?;
+        }
+        let survey = Survey::take(mesh).await?;
         if survey.present.iter().any(|(_, report)| !report.has_tokens) {
             let next = "use an administrator's certificate: `meshwork cert admin NAME`";
             return Err(refused("only an administrator may list and revoke certificates", next));
@@ -77,7 +90,7 @@ impl CertificateList {
             let next = "upgrade all nodes, and run `meshwork upgrade finalize`";
             return Err(refused("the mesh cannot revoke certificates yet, because the feature is off", next));
         }
-        Ok(Self { survey, status })
+        Ok(Self { survey, status, read_at: now(mesh) })
     }
 
     /// The revocations, and the certificates of nodes.
@@ -100,21 +113,25 @@ impl CertificateList {
         valid.into_iter().map(|certificate| NodeCertificate { certificate, used_by: users(certificate.key) }).collect()
     }
 
-    /// The change that makes a revocation. `own` is the certificate of the caller.
+    /// The change that makes these revocations. `own` is the certificate of the caller.
     ///
     /// # Errors
     /// It would lock out the caller or a node.
-    pub fn revoke(&self, revocation: Revocation, own: &Certificate) -> Result<SettingsChange, Error> {
-        if let Err(reason) = self.certificates().check(&revocation, &remaining(&self.status), now()) {
+    pub fn revoke(&self, revocations: Vec<Revocation>, own: &Certificate) -> Result<SettingsChange, Error> {
+        let nodes = remaining(&self.status);
+        if let Err(reason) = revocations.iter().try_for_each(|it| self.certificates().check(it, &nodes, self.read_at)) {
             let (what, next) = reason.split_once(": ").unwrap_or((&reason, "run `meshwork cert list`"));
             return Err(refused(what, next));
         }
         // The caller then remains as an administrator.
-        if revocation.covers(own) {
+        if revocations.iter().any(|revocation| revocation.covers(own)) {
             let next = "issue another with `meshwork cert admin NAME`, and run this command with that one";
-            return Err(refused("this command uses that certificate, and it may be the last administrator's", next));
+            return Err(refused(
+                "this command uses the certificate to revoke, which may be the last administrator's",
+                next,
+            ));
         }
-        Ok(SettingsChange::Revoke(revocation))
+        Ok(SettingsChange::Revoke(revocations))
     }
 }
 
@@ -136,7 +153,7 @@ impl Removal {
     /// No node answered.
     pub async fn of(mesh: &Mesh, status: &NodeStatus, node: NodeId) -> Result<Self, Error> {
         let member = status.members.iter().find(|member| member.node == node).ok_or(Error::UnexpectedReply)?;
-        Ok(Self::plan(status, report(mesh, status).await?.as_ref(), node, &member.name))
+        Ok(Self::plan(status, report(mesh, status).await?.as_ref(), (node, &member.name), now(mesh)))
     }
 
     /// For a node that self-healing has removed, and whose certificate is still valid. `None` if there is none of this
@@ -151,12 +168,12 @@ impl Removal {
         }
         let Some(report) = report(mesh, status).await? else { return Ok(None) };
         let called = report.dismissed.iter().filter(|(node, name)| has_name_or_id(*node, name, wanted));
-        let removals = called.map(|(node, name)| Self::plan(status, Some(&report), *node, name));
+        let removals = called.map(|(node, name)| Self::plan(status, Some(&report), (*node, name), now(mesh)));
         // The removal of the newest also revokes the earlier certificates of the name.
         Ok(removals.filter(Self::revokes).max_by_key(|removal| removal.certificate.issued))
     }
 
-    fn plan(status: &NodeStatus, report: Option<&SettingsReport>, node: NodeId, name: &str) -> Self {
+    fn plan(status: &NodeStatus, report: Option<&SettingsReport>, (node, name): (NodeId, &str), now: Wall) -> Self {
         let (known, mut others) = (report.map(|report| report.settings.certificates()), remaining(status));
         others.retain(|(other, _)| *other != node);
         let recorded = known.and_then(|known| known.of_node(node)).cloned();
@@ -164,7 +181,7 @@ impl Removal {
             node,
             name: name.to_owned(),
             certificate: recorded.unwrap_or_else(|| Certificate::unknown_of_node(name)),
-            revocations: known.map(|known| known.at_removal((node, name), &others, now())),
+            revocations: known.map(|known| known.at_removal((node, name), &others, now)),
         }
     }
 

@@ -17,7 +17,7 @@ const ANY_NODE: &str = "node/*";
 const HISTORY_MAX: usize = 8;
 /// The most keys that a linked region learns. They must fit the first frame of a link.
 const EXPORTED_MAX: usize = 500;
-/// The most that the time of a revoked holder may differ from the mesh's.
+/// The most that the time of a revoked holder may be ahead of the mesh's.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// The BLAKE3 hash of a public key, as a `SubjectPublicKeyInfo` in DER.
@@ -60,6 +60,12 @@ pub enum Revocation {
 }
 
 impl Revocation {
+    /// The role and the name of the certificates.
+    pub fn holder(&self) -> &str {
+        let (Self::Key(Certificate { holder, .. }) | Self::Holder(holder, _)) = self;
+        holder
+    }
+
     /// Whether it revokes `certificate`.
     pub fn covers(&self, certificate: &Certificate) -> bool {
         match self {
@@ -167,27 +173,23 @@ impl Certificates {
         own.cloned().map(Revocation::Key).chain(earlier).collect()
     }
 
-    /// Checks the revocation of an administrator. `nodes` are those that were not removed.
+    /// Checks the revocation of an administrator. `nodes` has no removed node.
     ///
     /// # Errors
     /// A message for the operator: it would lock out a node, or exceed a limit.
     pub fn check(&self, revocation: &Revocation, nodes: &[(NodeId, &str)], now: Wall) -> Result<(), String> {
         let is_locked_out = |(node, name): &&(NodeId, &str)| match self.of_node(*node) {
             Some(certificate) => revocation.covers(certificate),
-            None => match revocation {
-                Revocation::Key(Certificate { holder, .. }) | Revocation::Holder(holder, _) => {
-                    *holder == node_holder(name) || holder == ANY_NODE
-                }
-            },
+            None => revocation.holder() == node_holder(name) || revocation.holder() == ANY_NODE,
         };
         let names = Vec::from_iter(nodes.iter().filter(is_locked_out).map(|(_, name)| *name)).join(", ");
         if !names.is_empty() {
             return Err(format!(
-                "this certificate is in use on {names}: install a new one there first, or run `meshwork node remove`"
+                "the certificate to revoke is in use on {names}: install a new one there, or run `meshwork node remove`"
             ));
         }
-        if matches!(revocation, Revocation::Holder(_, before) if before.0.abs_diff(now.0) > CLOCK_TOLERANCE_MS) {
-            return Err("the clock of the command differs from the mesh's by over a minute: correct it".to_owned());
+        if matches!(revocation, Revocation::Holder(_, before) if before.0.saturating_sub(now.0) > CLOCK_TOLERANCE_MS) {
+            return Err("the clock of the command is over a minute ahead of the mesh's: correct it".to_owned());
         }
         if self.keys.len() + self.holders.len() >= ENDS_MAX {
             return Err(format!("the mesh has {ENDS_MAX} revoked certificates, the limit: replace the authority"));

@@ -69,7 +69,7 @@ pub enum SettingsChange {
     /// Adds a host name of clients, or removes it.
     Host(String, bool),
     /// Revokes certificates.
-    Revoke(Revocation),
+    Revoke(Vec<Revocation>),
     /// Records the keys of nodes that a linked region has revoked.
     RevokedInRegion(Vec<KeyId>),
 }
@@ -248,7 +248,9 @@ impl MeshSettings {
                 return Err(format!("the mesh has {HOSTS_MAX} host names, which is the limit: remove one first"));
             }
             SettingsChange::Host(host, is_listed) => set(&mut self.hosts, host, is_listed, version),
-            SettingsChange::Revoke(revocation) => self.certificates.revoke(revocation, version.hlc.wall()),
+            SettingsChange::Revoke(all) => {
+                all.into_iter().for_each(|it| self.certificates.revoke(it, version.hlc.wall()))
+            }
             SettingsChange::RevokedInRegion(keys) => self.certificates.add_of_region(keys),
         }
         Ok(())

@@ -31,8 +31,8 @@ fn drawn(rng: &mut Rng) -> MeshSettings {
             0 => tokens(Some(below(4)), &[], 0),
             1 => tokens(Some(below(4)), &[below(4)], below(3).into()),
             2 => SettingsChange::Database(below(2).into(), (below(3) > 0).then(|| below(2).to_string())),
-            3 => SettingsChange::Revoke(Revocation::Key(certificate(below(2), "a", 0))),
-            4 => SettingsChange::Revoke(Revocation::Holder("node/a".to_owned(), Wall(below(3).into()))),
+            3 => SettingsChange::Revoke(vec![Revocation::Key(certificate(below(2), "a", 0))]),
+            4 => SettingsChange::Revoke(vec![Revocation::Holder("node/a".to_owned(), Wall(below(3).into()))]),
             _ => SettingsChange::Host(below(2).to_string(), below(2) == 0),
         };
         let _ = settings.change(change, at(below(4).into()));

@@ -35,8 +35,8 @@ impl Node {
         if !self.is_on(if is_revocation { Feature::Revocations } else { Feature::StateChanges }) {
             return Err("the mesh does not share this setting yet: run `meshwork upgrade finalize`".to_owned());
         }
-        if let SettingsChange::Revoke(revocation) = &change {
-            self.check_revocation(revocation, self.clock.wall(now))?;
+        if let SettingsChange::Revoke(revocations) = &change {
+            revocations.iter().try_for_each(|revocation| self.check_revocation(revocation, self.clock.wall(now)))?;
         }
         if let SettingsChange::Database(_, Some(name)) = &change
             && self.replicated.namespaces().get(NamespaceId::of(name)).is_none()

@@ -56,6 +56,15 @@ pub struct MeshHeader {
     pub revoked_tokens: Vec<String>,
     /// The ids of the nodes. They show whether a restore goes into the same mesh.
     pub nodes: Vec<String>,
+    /// The id of the mesh's authority, in hexadecimal. Its revoked certificates matter only to a mesh with that id.
+    #[serde(default)]
+    pub authority: String,
+    /// The holders of the revoked keys, by the hashes of the keys in hexadecimal.
+    #[serde(default)]
+    pub revoked_keys: BTreeMap<String, String>,
+    /// The certificates of these holders are revoked if they were issued before the time, in milliseconds since 1970.
+    #[serde(default)]
+    pub revoked_holders: BTreeMap<String, u64>,
 }
 
 /// A token without its secret.

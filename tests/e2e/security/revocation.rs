@@ -127,9 +127,20 @@ fn every_port_refuses_a_revoked_client_and_closes_its_connections() {
     until_printed(&mesh, "cert list", &["client/shop", "revoked at", "revoked if issued before"]);
 
     let mut mesh = mesh;
+    let accepted = |mesh: &Mesh| [&shop, &namesake, &later].map(|files| accepts(mesh, 0, files));
     mesh.kill(0);
     mesh.revive(0);
-    assert_eq!([&shop, &namesake, &later].map(|files| accepts(&mesh, 0, files)), [false, false, true]);
+    assert_eq!(accepted(&mesh), [false, false, true]);
+
+    // A new mesh of the same authority gets the revocations from a backup.
+    operate(&mesh, "backup all.backup").done();
+    mesh.kill(0);
+    std::fs::remove_dir_all(mesh.home().join("data-node-0")).unwrap();
+    mesh.revive(0);
+    regions::finalize(&mesh);
+    assert_eq!(accepted(&mesh), [true; 3]);
+    operate(&mesh, "restore all.backup").done();
+    assert_eq!(accepted(&mesh), [false, false, true]);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use meshwork_admin::manage::{duplicates::DuplicateCheck, mesh_settings::Survey};
 use meshwork_admin::manage::{namespaces, regions, relink, settings};
 use meshwork_client::{Mesh, NamespaceSettings};
 use meshwork_core::limits::VALUE_BYTES_MAX;
-use meshwork_core::mesh_settings::{SettingsChange, usual_namespace};
+use meshwork_core::mesh_settings::{Certificate, SettingsChange, usual_namespace};
 use meshwork_core::namespace::SendMode;
 use meshwork_core::time::Wall;
 use meshwork_gateway::is_script_store;
@@ -240,6 +240,7 @@ impl Plan {
         mesh: &Mesh,
         (header, saved): (&MeshHeader, &[SavedNamespace]),
         replaces: bool,
+        own: &Certificate,
         output: Output,
     ) -> Result<Self, Failure> {
         let (tokens, all) = (mesh_state::survey(mesh).await?, namespaces::all(mesh).await?);
@@ -274,7 +275,8 @@ impl Plan {
                 return Err(refused(what, next));
             }
         }
-        let changes = mesh_state::token_changes(header, &tokens, now(mesh))?;
+        let mut changes = mesh_state::token_changes(header, &tokens, now(mesh))?;
+        changes.extend(mesh_state::certificate_change(mesh, header, own).await?);
         plan.mesh_changes = Some((tokens.survey, changes));
         Ok(plan)
     }

@@ -96,7 +96,10 @@ pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Fai
         (Some(one), _) => {
             Plan::of_namespace(&mesh, one, args.namespace.as_deref(), args.accept_ttl_max, output).await?
         }
-        (None, Some(header)) => Plan::of_mesh(&mesh, (header, &inventory.namespaces), args.replace, output).await?,
+        (None, Some(header)) => {
+            let own = crate::connect::own_certificate(&args.client)?;
+            Plan::of_mesh(&mesh, (header, &inventory.namespaces), args.replace, &own, output).await?
+        }
         (None, None) => unreachable!("the only namespace of a backup is selected"),
     };
     let (mut counts, mut refusal) = (Vec::new(), None);

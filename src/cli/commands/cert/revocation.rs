@@ -5,7 +5,7 @@ use crate::error::{Exit, Failure};
 use crate::output::{self, Output};
 use crate::{connect, mesh_change};
 use clap::Args;
-use meshwork_admin::manage::certificates::{CertificateList, id_of, now};
+use meshwork_admin::manage::certificates::{CertificateList, id_of, latest_time};
 use meshwork_core::{
     mesh_settings::{Certificate, Revocation},
     time::Wall,
@@ -50,7 +50,7 @@ pub(super) async fn revoke(args: RevokeArgs, output: Output) -> Result<(), Failu
     let revocation = match (&args.file, args.holder) {
         (Some(file), _) => Revocation::Key(from_file(file, &list.status.cluster)?),
         // Certificates have their time in whole seconds.
-        (None, Some(holder)) => Revocation::Holder(holder, Wall((now().0 / 1000 + 1) * 1000)),
+        (None, Some(holder)) => Revocation::Holder(holder, Wall((latest_time(&mesh).0 / 1000 + 1) * 1000)),
         (None, None) => Revocation::Key(by_id(&list, &args.id.unwrap_or_default())?),
     };
     let (revoked, valid_from) = match &revocation {
@@ -59,11 +59,11 @@ pub(super) async fn revoke(args: RevokeArgs, output: Output) -> Result<(), Failu
             (format!("All certificates of {holder} from before {} are revoked", time(*before)), *before)
         }
     };
-    let change = list.revoke(revocation, &connect::own_certificate(&args.client)?)?;
+    let change = list.revoke(vec![revocation], &connect::own_certificate(&args.client)?)?;
     let effect = format!("{revoked}. The nodes close the open connections.");
     mesh_change::make(&mesh, &list.survey, change, effect, args.client.dry_run, output).await?;
     // The next command may issue a new certificate for the holder.
-    tokio::time::sleep(Duration::from_millis(valid_from.0.saturating_sub(now().0))).await;
+    tokio::time::sleep(Duration::from_millis(valid_from.0.saturating_sub(latest_time(&mesh).0))).await;
     Ok(())
 }
 

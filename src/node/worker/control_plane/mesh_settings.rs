@@ -38,10 +38,9 @@ pub(crate) fn describe(change: &SettingsChange) -> String {
         SettingsChange::Database(number, None) => format!("unmap database {number}"),
         SettingsChange::Host(host, true) => format!("add the host name {host}"),
         SettingsChange::Host(host, false) => format!("remove the host name {host}"),
-        SettingsChange::Revoke(Revocation::Key(certificate)) => {
-            format!("revoke a certificate of {}", certificate.holder)
+        SettingsChange::Revoke(revocations) => {
+            format!("revoke certificates of {}", Vec::from_iter(revocations.iter().map(Revocation::holder)).join(", "))
         }
-        SettingsChange::Revoke(Revocation::Holder(holder, _)) => format!("revoke all certificates of {holder}"),
         SettingsChange::RevokedInRegion(keys) => format!("revoke {} certificates of other regions", keys.len()),
     }
 }
