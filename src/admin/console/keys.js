@@ -238,7 +238,7 @@ export function view(context, namespace = "default", key) {
   const search = () => {
     panels = null;
     if (context.may("data")) result.replaceChildren(browse(names.value, wanted.value));
-    else result.replaceChildren(h("p", { class: "note" }, "A list of keys needs a token with the right data. You can look up single keys."));
+    else result.replaceChildren(h("p", { class: "note" }, "Keys need a token with the right data."));
   };
   names.onchange = key ? follow : search;
   wanted.oninput = follow;

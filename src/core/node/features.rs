@@ -73,7 +73,9 @@ impl Node {
     /// downgrade to.
     pub(super) fn finalize_new_mesh(&mut self, now: Now) {
         let healing = self.replicated.healing();
-        let is_due = healing.first_finalize == FirstFinalize::Due;
+        // A node that is alone may be cut off from an older mesh.
+        let has_peers = self.replicated.layout().is_some_and(|layout| layout.members.len() > 1);
+        let is_due = healing.first_finalize == FirstFinalize::Due && has_peers;
         self.found_new_at = is_due.then(|| self.found_new_at.unwrap_or(now.mono));
         if self.found_new_at.is_none_or(|at| now.mono.since(at) < FEATURES_AFTER) {
             return;

@@ -560,8 +560,7 @@ impl Node {
                 if !admin =>
             {
                 ControlReply::Refused {
-                    reason: "making, changing, emptying or deleting a namespace needs a certificate of the role admin"
-                        .to_owned(),
+                    reason: "this change of a namespace needs a certificate of the role admin".to_owned(),
                     denied: true,
                 }
             }

@@ -169,8 +169,8 @@ impl Node {
         let is_live = |node| node == self.config.node || self.membership.is_up(node);
         if let Some(roles) = next_layout::first(self.replicated.roles(), is_live, cluster.bootstrap_expect) {
             let layout = Layout::derive(1, cluster.n, cluster.partitions, &roles);
-            // A node that does not wait for others may meet a mesh of an older version.
-            let finalize = if cluster.bootstrap_expect > 1 { FirstFinalize::Due } else { FirstFinalize::NotDue };
+            let is_new = cluster.bootstrap_expect > 1 || self.config.founding.is_some();
+            let finalize = if is_new { FirstFinalize::Due } else { FirstFinalize::NotDue };
             self.replicated.update_healing(|healing| {
                 healing.founded_at = healing.founded_at.max(self.incarnation);
                 healing.first_finalize = healing.first_finalize.max(finalize);

@@ -37,9 +37,39 @@ pub(super) fn last_expiry(fields: &[Option<Instant>]) -> Option<Instant> {
     if fields.contains(&None) { None } else { fields.iter().flatten().max().copied() }
 }
 
+/// The size of the longest element of a collection, or the reason why it cannot be read.
+async fn longest_element(
+    target: &Target,
+    source: &mut Source,
+    key: &Bytes,
+    kind: Type,
+) -> Result<Result<usize, &'static str>, Failure> {
+    let (mut pages, mut longest) = (source.pages(key, kind).await?.0, 0);
+    loop {
+        match pages.next().await? {
+            Some(KeyContent::Value { parts, fields_expire, .. }) => {
+                let elements = value::elements(kind, &parts).1;
+                let fields = value::fields(target, &elements, &fields_expire);
+                longest = fields.iter().map(|it| it.name.len() + it.value.len()).fold(longest, usize::max);
+            }
+            Some(KeyContent::Skipped(why)) => return Ok(Err(why)),
+            _ => return Ok(Ok(longest)),
+        }
+    }
+}
+
 pub(super) async fn copy(target: &Target, source: &mut Source, key: &Bytes, kind: Type) -> Result<PagedCopy, Failure> {
+    // The first page deletes the key of the mesh, so all later pages must be known to fit.
+    let may_replace = !target.keep && !target.dry_run;
+    let replaces = may_replace && target.namespace.get_entry(key).await.map_err(write_failure)?.is_some();
+    let longest = if replaces { longest_element(target, source, key, kind).await? } else { Ok(0) };
     let (mut pages, expires) = source.pages(key, kind).await?;
-    let (mut filling, mut skipped) = (Filling::new(target, key, expires), Ok(None));
+    let (mut filling, skipped) = (Filling::new(target, key, expires), longest.err());
+    match longest {
+        Ok(bytes) => filling.announce(bytes),
+        Err(_) => filling.abandon(),
+    }
+    let mut skipped = Ok(skipped);
     let (mut bytes, mut stored, mut pages_expire) = (0, 0, Vec::new());
     while !filling.is_over() {
         match pages.next().await {

@@ -3,7 +3,12 @@
 use super::healing::{join, mesh_of, start};
 use super::transitions::{id, members, mesh, on, seconds};
 use crate::{
-    config::NodeConfig, features::Feature, testing::control_rig::ControlRig, view::Fence, wire::peer::ReplicaState,
+    config::{Founding, NodeConfig},
+    features::Feature,
+    mesh_settings::MeshDefaults,
+    testing::control_rig::ControlRig,
+    view::Fence,
+    wire::peer::ReplicaState,
 };
 
 /// The settings of a new process without a disk, under the name of node `number`.
@@ -77,6 +82,26 @@ fn a_new_mesh_turns_on_its_features_although_all_its_nodes_restart_first() {
     rig.run(seconds(65));
     assert!(nodes.iter().all(|node| rig.node(*node).is_on(Feature::SelfHealing)));
     assert_eq!(rig.status(nodes[0]).stats.features_stay_off, 0);
+}
+
+#[test]
+fn a_mesh_of_one_founder_turns_on_its_later_features_when_others_have_joined() {
+    let mut rig = ControlRig::new(4);
+    let mut config = rig.config(1);
+    config.cluster.bootstrap_expect = 1;
+    config.founding = Some(Founding {
+        defaults: MeshDefaults::fitting(64 << 20),
+        eviction: "volatile",
+        guards_tokens: false,
+        first_database: None,
+        namespace: None,
+    });
+    let founder = rig.start(config);
+    rig.run(seconds(90));
+    assert!(rig.node(founder).is_on(Feature::SelfHealing) && !rig.node(founder).is_on(Feature::Revocations));
+    let nodes = [founder, rig.start(rig.config(2)), rig.start(rig.config(3))];
+    let are_on = |rig: &ControlRig| nodes.iter().all(|node| rig.node(*node).is_on(Feature::Revocations));
+    assert!(rig.run_until(seconds(180), are_on).is_some());
 }
 
 #[test]

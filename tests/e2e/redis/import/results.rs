@@ -55,6 +55,19 @@ fn a_skipped_key_fails_the_import_unless_a_pattern_leaves_it_out() {
 }
 
 #[test]
+fn a_large_collection_with_a_late_element_that_is_too_long_leaves_the_key_of_the_mesh() {
+    let mesh = finalized();
+    mesh.admin(&["namespace", "set", "default", "--value-max", "1MiB"]).done();
+    let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
+    let (mut redis, mut ours) = (Client::connect(server.port), Client::connect(resp::port(&mesh.nodes[0])));
+    let fill = "EVAL `for i = 1, 3000 do redis.call('RPUSH', 'jobs', string.rep('x', 500)) end` 0";
+    run(&mut redis, &[fill, "EVAL `redis.call('RPUSH', 'jobs', string.rep('x', 1100000))` 0"]);
+    run(&mut ours, &["RPUSH jobs old"]);
+    mesh.cli(&["import", &url(&server)]).ended(1).says(&["1 keys were skipped"]);
+    assert_eq!(ours.ask("LLEN jobs"), ":1");
+}
+
+#[test]
 fn a_dry_run_predicts_evictions_and_an_import_fails_after_them() {
     let mesh = finalized();
     let settings = ["--enable-debug-command", "yes", "--maxmemory-policy", "allkeys-lru"];

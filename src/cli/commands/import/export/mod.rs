@@ -27,6 +27,7 @@ use commands::KeyCommands;
 use futures_util::{StreamExt, stream};
 use meshwork_client::{ErrorKind, Mesh, NamespaceSettings};
 use meshwork_core::time::Wall;
+use meshwork_gateway::is_script_store;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -37,8 +38,6 @@ const CONCURRENT_READS: usize = 64;
 const PIPELINE_BYTES: usize = 4 << 20;
 /// The size limit of a reply.
 const REPLY_MAX: usize = 4096;
-/// The namespaces of scripts and functions, which hold no keys of clients.
-const CODE_NAMESPACES: [&str; 3] = ["redis-scripts", "redis-loaded-scripts", "redis-functions"];
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
@@ -167,7 +166,7 @@ async fn other_namespaces<'m>(
     map: &'m DatabaseMap,
     copied: &Databases<'_>,
 ) -> Result<Vec<&'m str>, Failure> {
-    let is_copied = |name: &str| CODE_NAMESPACES.contains(&name) || copied.values().any(|it| it.name == name);
+    let is_copied = |name: &str| is_script_store(name) || copied.values().any(|it| it.name == name);
     let mut names = Vec::new();
     for other @ NamespaceSettings { name, .. } in map.namespaces.iter().filter(|it| !is_copied(&it.name)) {
         if pairing.scope != Scope::Used {
