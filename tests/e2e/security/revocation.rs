@@ -154,13 +154,10 @@ fn a_removal_revokes_all_certificates_of_that_node_and_no_other() {
     until_printed(&mesh, "cert list", &["no member uses it"]);
     let successor = issue(&mesh, "node", "node-3", "successor");
 
-    stop(&mut mesh, 2);
     stop(&mut mesh, 3);
     until_printed(&mesh, "node remove node-3 --dry-run", &["The certificate of node-3 is revoked"]);
     mesh.run(&mesh.seeds(), &second, &["node", "remove", "node-3", "--wait"]).ended(5).says(&["another machine"]);
     mesh.run(&mesh.seeds(), &second, &["node", "remove", "node-3"]).done().says(&["node-3 is revoked"]);
-    launch_with(&mut mesh, 2, &files[2]);
-    mesh.settle();
     for node in 0..3 {
         assert_eq!([&first, &second, &successor].map(|it| accepts(&mesh, node, it)), [false, false, true]);
     }
@@ -187,9 +184,13 @@ fn a_removal_revokes_all_certificates_of_that_node_and_no_other() {
 #[ignore = "slow: bash .ci/run slow-tests"]
 fn self_healing_revokes_nothing_and_an_operator_does_so_later() {
     let (mut mesh, files) = start_named(4, vec!["cluster.remove_after=1s"]);
-    stop(&mut mesh, 3);
+    mesh.nodes[3].process().signal(libc::SIGINT);
     wait_until("the removal", || !operate(&mesh, "status").done().out.contains("node-3"));
     assert!(accepts(&mesh, 0, &files[3]));
+    mesh.nodes[3].process = None;
+
+    // Node 2 misses the revocation, and all others restart.
+    stop(&mut mesh, 2);
     assert_eq!(operate(&mesh, "node remove node-3 -o json").done().json()["certificate_revoked"], true);
     (0..3).for_each(|node| mesh.nodes[node].process = None);
     (0..3).for_each(|node| launch_with(&mut mesh, node, &files[node]));
