@@ -30,6 +30,9 @@ function moves({ plan: it, nodes }, moving) {
 /** `It waits for mesh-2 to be up: …`, and further reasons, a paragraph each. */
 const waits = (what, reasons) => reasons.split("; ").filter(Boolean).map((reason) => h("p", {}, prose(reason.replace(/^waiting/, `${what} waits`))));
 
+/** The effect of a plan, without its progress. It has only arrays, because routes order the fields of objects differently. */
+const outcome = (it) => [it.active.map(({ epoch }) => epoch), it.shares.map(({ node, zone, weight, next }) => [node, zone, weight, next]), it.partitions_at_risk];
+
 function plan(context, mesh) {
   const { plan: it } = mesh;
   const moving = it.active.length > 1;
@@ -39,7 +42,7 @@ function plan(context, mesh) {
       waits("The next change", it.waits)));
   }
   // The version of a staged layout stays the same when more changes are staged.
-  const basis = { shown: it, path: "v1/plan", part: (plan) => [plan.active, plan.shares, plan.partitions_at_risk] };
+  const basis = { shown: it, path: "v1/plan", part: outcome };
   const changed = it.shares.filter((share) => share.next !== share.partitions);
   // A node that starts without its data is a new one with an old name.
   const twice = (name) => it.shares.filter((share) => share.name === name).length > 1;
