@@ -59,9 +59,9 @@ impl Shard {
         true
     }
 
-    /// The entry of a key, if the local replica may answer alone; otherwise the caller sends a request. Both clocks must
-    /// be read after the request has arrived. `mono` may be ahead, or lag by up to `READ_CLOCK_LAG_MAX`. Only a leased
-    /// read calls `wall`, to detect a suspend, so that clock may lag by some ticks.
+    /// The entry of a key, if the local replica may answer alone; otherwise the caller sends a request. Both clocks
+    /// must be read after the request has arrived. `mono` may be ahead, or lag by up to `READ_CLOCK_LAG_MAX`. Only a
+    /// leased read calls `wall`, to detect a suspend, so that clock may lag by some ticks.
     ///
     /// Several threads may call this at once. They report their hits with `count_hits`, and call `take_uses` when the
     /// returned flag is set.

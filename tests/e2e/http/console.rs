@@ -478,6 +478,7 @@ fn the_page_of_keys_changes_only_the_key_and_the_value_that_it_shows() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_form_keeps_what_was_not_edited_and_what_another_operator_has_changed() {
     let home = tempfile::tempdir().unwrap();
     let Some(browser) = browser("console with two operators", home.path()) else { return };

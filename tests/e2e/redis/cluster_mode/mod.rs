@@ -83,6 +83,7 @@ fn each_key_appears_once_and_a_drained_node_has_no_slots() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_node_that_has_left_has_no_slots_and_redirects() {
     let sets = vec!["resp.listen=127.0.0.1:0", "resp.cluster_mode=redirect", "cluster.n=2"];
     let mesh = Mesh::start(Plan { sets, ..Plan::default() });
