@@ -135,6 +135,11 @@ fn reads_prefer_a_coordinator_that_waits_for_a_slow_node_to_that_node() {
 }
 
 #[test]
+fn the_removal_of_obsolete_pieces_keeps_a_full_shard_within_its_limit() {
+    assert_eq!(run(&Plan::of_seed(0x208, Some(Mix::F20)), &Recording::default()).findings, []);
+}
+
+#[test]
 fn seeds_with_leases_have_no_stale_read() {
     let totals = runner::run(Seeds { from: 0, count: 3, jobs: 1, mix: Some(Mix::F28), failures_max: 1 }, |_, _| {});
     assert_eq!(totals.failures, []);

@@ -88,11 +88,13 @@ pub enum Feature {
     StateChanges,
     /// The mesh settings have the certificates of nodes, and revoked ones. Other nodes would accept those.
     Revocations,
+    /// A linked namespace may have volatile eviction. Other nodes would refuse all state that has one.
+    VolatileLinks,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::NamespaceSettings,
         Self::TypedValues,
         Self::ForgottenNodes,
@@ -118,6 +120,7 @@ impl Feature {
         Self::ReadLeases,
         Self::StateChanges,
         Self::Revocations,
+        Self::VolatileLinks,
     ];
 
     /// The name on the wire and in output. It never changes.
@@ -148,6 +151,7 @@ impl Feature {
             Self::ReadLeases => "read-leases",
             Self::StateChanges => "state-changes",
             Self::Revocations => "revocations",
+            Self::VolatileLinks => "volatile-links",
         }
     }
 
@@ -442,6 +446,7 @@ mod tests {
             "streams",
             "transactions",
             "typed-values",
+            "volatile-links",
         ]);
         let again: FeatureNames = rmp_serde::from_slice(&rmp_serde::to_vec_named(&newer).unwrap()).unwrap();
         assert_eq!(again, newer);

@@ -317,7 +317,9 @@ stats! {
     unevictable_limit_bytes,
     /// Gauge: the part of `unevictable_bytes` in tombstones, emptied collections and expired values.
     garbage_bytes,
-    /// Gauge: shards with enough of that garbage to collect it early.
+    /// Gauge: the part of `garbage_bytes` in namespaces with volatile eviction.
+    volatile_garbage_bytes,
+    /// Gauge: shards with enough garbage to collect it early.
     shards_with_garbage,
     /// Gauge: shards whose early collection waits for a new life stamp.
     shards_awaiting_stamp,

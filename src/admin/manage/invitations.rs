@@ -301,7 +301,13 @@ async fn plan_namespaces(
             let next = "delete it on one side, or get an invitation without it";
             return Err(refused(format!("the namespace {name} has another kind in {region}"), next));
         }
-        check_rights(&ours, theirs, region)?;
+        if grant.has_rights {
+            check_rights(&ours, theirs, region)?;
+        } else {
+            changed
+                .warnings
+                .push(format!("{region} runs 0.1.4, so compare the readers and writers of {name} yourself."));
+        }
         if theirs.ack.is_durable() && !ours.ack.is_durable() {
             changed.warnings.push(format!("{name} is on disk in {region}, and only in memory here."));
         }

@@ -31,6 +31,7 @@ use crate::{
     ring::{Layout, LayoutHistory, PackedStages, RoleMap, RoleState, digest_of, layout::EPOCH_MAX},
     time::Wall,
     value::Hlc,
+    wire::healing::FirstFinalize,
     wire::{
         control::Meta,
         healing::{HealingState, NodeReport},
@@ -306,7 +307,12 @@ impl Replicated {
             self.features.join(features, has_role);
         }
         if let Some(healing) = &theirs.healing {
+            let is_older = was_founded && self.healing.first_finalize == FirstFinalize::NotDue;
             self.healing.join(healing, has_role);
+            // A node that has missed this mesh has founded another. That must not end the time for a rollback.
+            if is_older && self.healing.first_finalize == FirstFinalize::Due {
+                self.healing.first_finalize = FirstFinalize::Done;
+            }
         }
         if !theirs.settings.is_empty() {
             let mut settings = (*self.settings).clone();

@@ -30,6 +30,8 @@ const RECHECK_EVERY: Duration = Duration::from_secs(10);
 const CUT_MARGIN: Duration = Duration::from_secs(60);
 /// Tombstones are kept for at most this long for a removed node.
 const HOLD_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Garbage below 1/`GARBAGE_SHARE_MIN` of the memory removes no member, because its collection would not help.
+const GARBAGE_SHARE_MIN: u64 = 32;
 /// `HealingState::collected_early` is set this far ahead, so that it changes seldom.
 const COLLECTED_AHEAD: Duration = Duration::from_secs(300);
 
@@ -92,13 +94,15 @@ impl Node {
     }
 
     /// Whether garbage has taken a third of the memory that the other unevictable entries leave. The rest is for the
-    /// time of a layout change. Only a volatile namespace is a cache that keeps all its garbage.
+    /// time of a layout change. Only that of volatile namespaces counts, because a cache must stay writable. Other
+    /// namespaces rather keep their copies.
     fn is_filling_with_garbage(&self) -> bool {
         let stats = &self.stats;
-        stats.shards_with_garbage > 0
-            && 2 * stats.garbage_bytes >= stats.unevictable_limit_bytes.saturating_sub(stats.unevictable_bytes)
+        let free = stats.unevictable_limit_bytes.saturating_sub(stats.unevictable_bytes);
+        let garbage = stats.volatile_garbage_bytes;
+        garbage > stats.unevictable_limit_bytes / GARBAGE_SHARE_MIN
+            && 2 * garbage >= free
             && !self.config.cluster.manual_layout
-            && self.replicated.namespaces().iter().any(|(_, namespace)| namespace.evicts_volatile())
     }
 
     /// Notes that a member has gone down.

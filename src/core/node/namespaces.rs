@@ -14,6 +14,7 @@ use crate::{
     namespace::{Namespace, NamespaceError, NamespaceTable, Reads},
     time::Now,
     value::{Hlc, Version},
+    wire::healing::FirstFinalize,
 };
 use std::time::Duration;
 
@@ -101,7 +102,13 @@ impl Node {
         let keeping = Feature::NamespaceSettings;
         let is_optional = !namespace.keyspace_events().is_empty() || namespace.reads() != Reads::Quorum;
         let for_optional = (is_optional && !self.view.all_know(keeping)).then_some(keeping);
-        match namespace.feature().into_iter().chain(for_optional).find(|feature| !self.is_on(*feature)) {
+        // A new mesh has no older version to return to, so it does not wait for its first `finalize`.
+        let is_new = self.replicated.healing().first_finalize == FirstFinalize::Due;
+        let is_volatile_link = namespace.evicts_volatile() && !namespace.regions().is_empty();
+        let for_links =
+            Some(Feature::VolatileLinks).filter(|it| is_volatile_link && !(is_new && self.view.all_know(*it)));
+        match namespace.feature().into_iter().chain(for_optional).chain(for_links).find(|feature| !self.is_on(*feature))
+        {
             None => Ok(()),
             Some(feature) => Err(format!(
                 "the mesh does not use {} yet, which this setting needs: run `meshwork upgrade finalize`",

@@ -423,6 +423,7 @@ impl Replica {
             unevictable_bytes: unevictable.bytes,
             unevictable_limit_bytes: unevictable.limit,
             garbage_bytes: unevictable.garbage,
+            volatile_garbage_bytes: unevictable.volatile_garbage,
             shards_nearly_full: u64::from(unevictable.is_nearly_full()),
             quotas_nearly_full: unevictable.quotas_nearly_full,
             shards_whole: u64::from(self.durable.is_whole()),

@@ -119,6 +119,8 @@ pub(crate) struct UnevictableUsage {
     pub(crate) limit: u64,
     /// The part of `bytes` in tombstones, emptied collections and values marked as expired.
     pub(crate) garbage: u64,
+    /// The part of `garbage` in namespaces with volatile eviction.
+    pub(crate) volatile_garbage: u64,
     /// Namespaces that have nearly reached their quota.
     pub(crate) quotas_nearly_full: u64,
 }
@@ -167,6 +169,7 @@ impl Memtable {
         for namespace in self.unevictable_namespaces() {
             usage.bytes += namespace.bytes + namespace.deleted + namespace.buried;
             usage.garbage += namespace.garbage();
+            usage.volatile_garbage += if namespace.evicts() { namespace.garbage() } else { 0 };
             let most = namespace.bytes.max(namespace.deleted.saturating_sub(self.limit() / TOMBSTONE_SHARE));
             usage.quotas_nearly_full += u64::from(reaches(most, NEARLY_FULL_PERCENT, namespace.quota));
         }

@@ -91,6 +91,9 @@ pub enum Answer {
 pub struct Grant {
     /// The namespaces, with only the settings that regions should share.
     pub namespaces: Vec<Namespace>,
+    /// They have their readers and writers. A mesh of 0.1.4 leaves those out.
+    #[serde(default)]
+    pub has_rights: bool,
     /// The same mesh was linked already, and nothing changed.
     pub is_repeat: bool,
     /// A region of this name was removed before, so old data is refused.

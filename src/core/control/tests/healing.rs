@@ -274,3 +274,20 @@ fn a_node_that_is_cut_off_is_unready_or_fenced_by_its_setting() {
         assert!(rig.run_until(seconds(60), |rig| rig.status(nodes[2]).ready).is_some());
     }
 }
+
+#[test]
+fn only_the_garbage_of_a_cache_removes_a_dead_member() {
+    let mut rig = ControlRig::new(40);
+    let nodes = mesh_of(&mut rig, 3, |_| {});
+    rig.kill(nodes[2]);
+    let full = ShardStats { garbage_bytes: CAPACITY / 2, shards_with_garbage: 1, ..holding(CAPACITY / 10 * 7) };
+    let mut members_with = |stats| {
+        nodes[..2].iter().for_each(|node| rig.set_stats(*node, stats));
+        rig.run(seconds(60));
+        members(&rig, nodes[0])
+    };
+    assert_eq!(members_with(full), [1, 2, 3]);
+    let little = ShardStats { volatile_garbage_bytes: CAPACITY / 100, unevictable_bytes: CAPACITY, ..full };
+    assert_eq!(members_with(little), [1, 2, 3]);
+    assert_eq!(members_with(ShardStats { volatile_garbage_bytes: CAPACITY / 2, ..full }), [1, 2]);
+}

@@ -1,13 +1,16 @@
 //! Restarts that keep a node's id and a new mesh's features, and processes that share an id.
 
 use super::healing::{join, mesh_of, start};
-use super::transitions::{id, members, mesh, on, seconds};
+use super::transitions::{change, id, members, mesh, on, seconds};
 use crate::{
     config::{Founding, NodeConfig},
     features::Feature,
+    input::NodeInput,
     mesh_settings::MeshDefaults,
-    testing::control_rig::ControlRig,
+    namespace::Namespace,
+    testing::control_rig::{ControlRig, Index},
     view::Fence,
+    wire::control::{ClientControl, ControlReply, LayoutChange},
     wire::peer::ReplicaState,
 };
 
@@ -84,11 +87,10 @@ fn a_new_mesh_turns_on_its_features_although_all_its_nodes_restart_first() {
     assert_eq!(rig.status(nodes[0]).stats.features_stay_off, 0);
 }
 
-#[test]
-fn a_mesh_of_one_founder_turns_on_its_later_features_when_others_have_joined() {
-    let mut rig = ControlRig::new(4);
-    let mut config = rig.config(1);
-    config.cluster.bootstrap_expect = 1;
+/// Starts a node that founds a mesh without waiting for others.
+fn start_founder(rig: &mut ControlRig, number: u16) -> Index {
+    let mut config = rig.config(number);
+    (config.cluster.bootstrap_expect, config.seeds) = (1, Vec::new());
     config.founding = Some(Founding {
         defaults: MeshDefaults::fitting(64 << 20),
         eviction: "volatile",
@@ -96,9 +98,37 @@ fn a_mesh_of_one_founder_turns_on_its_later_features_when_others_have_joined() {
         first_database: None,
         namespace: None,
     });
-    let founder = rig.start(config);
+    rig.start(config)
+}
+
+/// Whether a missing feature is the reason why a node refuses a linked volatile namespace.
+fn lacks_volatile_links(rig: &mut ControlRig, node: Index) -> bool {
+    let linked = Namespace::new("linked").with_eviction_name("volatile").unwrap().with_regions(["us".to_owned()]);
+    let reply = rig.ask(node, true, ClientControl::NamespaceCreate(Box::new(linked)));
+    matches!(reply, ControlReply::Refused { reason, .. } if reason.contains("volatile-links"))
+}
+
+#[test]
+fn a_founder_that_has_missed_an_older_mesh_does_not_end_its_time_for_a_rollback() {
+    let mut rig = ControlRig::new(4);
+    let nodes = mesh(&mut rig, ControlRig::leave_features_off);
+    let founder = start_founder(&mut rig, 4);
+    rig.run(seconds(5));
+    rig.input(nodes[0], NodeInput::Seeds(vec![ControlRig::address(4)]));
+    rig.run(seconds(180));
+    assert_eq!(members(&rig, founder), [1, 2, 3, 4]);
+    assert!(!rig.node(founder).is_on(Feature::Revocations) && lacks_volatile_links(&mut rig, nodes[0]));
+    assert_eq!(change(&mut rig, nodes[0], LayoutChange::Finalize), ControlReply::Changed(true));
+    assert!(!lacks_volatile_links(&mut rig, nodes[0]));
+}
+
+#[test]
+fn a_mesh_of_one_founder_turns_on_its_later_features_when_others_have_joined() {
+    let mut rig = ControlRig::new(4);
+    let founder = start_founder(&mut rig, 1);
     rig.run(seconds(90));
     assert!(rig.node(founder).is_on(Feature::SelfHealing) && !rig.node(founder).is_on(Feature::Revocations));
+    assert!(!lacks_volatile_links(&mut rig, founder));
     let nodes = [founder, rig.start(rig.config(2)), rig.start(rig.config(3))];
     let are_on = |rig: &ControlRig| nodes.iter().all(|node| rig.node(*node).is_on(Feature::Revocations));
     assert!(rig.run_until(seconds(180), are_on).is_some());

@@ -331,13 +331,19 @@ impl Replica {
         while removals.len() < REMOVALS_MAX
             && let Some((hash, Obsolete { namespace, series })) = logs.to_remove.front_mut()
         {
-            match series.pieces.next() {
-                Some(number) => {
-                    record::piece_key(key, PieceId { hash: *hash, namespace: *namespace, series: series.id, number });
-                    removals.push(key);
-                }
-                None => drop(logs.to_remove.pop_front()),
+            if series.pieces.is_empty() {
+                logs.to_remove.pop_front();
+                continue;
             }
+            let number = series.pieces.start;
+            record::piece_key(key, PieceId { hash: *hash, namespace: *namespace, series: series.id, number });
+            // The removal waits while the memory is full of entries that cannot be evicted.
+            let growth = removals.growth(key);
+            if growth > 0 && !self.table.reserve_more(growth) {
+                break;
+            }
+            series.pieces.start += 1;
+            removals.push(key);
         }
     }
 }

@@ -118,6 +118,7 @@ fn plan(
     let settings = |name: &String| {
         let new = Namespace::new(name);
         let new = Namespace { n: new.n.min(copies), r: new.r.min(copies), w: new.w.min(copies), ..new };
+        let new = new.with_usual_eviction(view.namespaces.iter().map(|(_, it)| it));
         // A database gets the settings that its first use would give it.
         let first_use =
             existing(&databases[0]).filter(|_| databases.contains(name)).map(|it| Namespace::like(it, name));
@@ -127,6 +128,7 @@ fn plan(
     let linked = view.regions.get(id);
     let grant = Grant {
         namespaces: namespaces.iter().map(shared_settings).collect(),
+        has_rights: true,
         is_repeat: linked.is_some(),
         was_removed: view.regions.is_outdated(id, Hlc::default()),
     };
