@@ -201,8 +201,8 @@ impl FeatureNames {
         Self { known: FeatureSet::all(), unknown: BTreeSet::new() }
     }
 
-    /// The features that are on from a mesh's first layout. A founder may yet meet a mesh of 0.1.4 that it has missed,
-    /// whose nodes would fence themselves at a later feature.
+    /// The features that are on from a mesh's first layout. A founder may have missed a mesh of 0.1.4. Its nodes would
+    /// fence themselves if a later feature were on.
     pub(crate) fn of_founding() -> Self {
         let known = Feature::ALL.into_iter().filter(|feature| feature.bit() <= Feature::StateChanges.bit());
         Self { known: known.collect(), unknown: BTreeSet::new() }

@@ -31,10 +31,9 @@ use crate::{
     ring::{Layout, LayoutHistory, PackedStages, RoleMap, RoleState, digest_of, layout::EPOCH_MAX},
     time::Wall,
     value::Hlc,
-    wire::healing::FirstFinalize,
     wire::{
         control::Meta,
-        healing::{HealingState, NodeReport},
+        healing::{FirstFinalize, HealingState, NodeReport},
     },
 };
 use std::{cell::OnceCell, cmp::Ordering, collections::BTreeMap, sync::Arc};

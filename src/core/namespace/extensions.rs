@@ -283,7 +283,7 @@ impl Namespace {
         Ok(self)
     }
 
-    /// The same settings with the policy for a creator who has named none. `all` has the mesh's namespaces.
+    /// Sets the default eviction policy. `all` has the mesh's namespaces.
     ///
     /// An existing namespace keeps its policy, so that a creation can be repeated. A new one follows `default`.
     #[doc(hidden)]

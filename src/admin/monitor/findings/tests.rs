@@ -153,6 +153,21 @@ fn a_missing_issuer_is_reported_only_if_no_older_node_may_be_it() {
 }
 
 #[test]
+fn a_pod_without_a_zone_is_reported_if_there_are_more_members_than_copies() {
+    let mut mesh_status = well();
+    second(&mut mesh_status).stats.machine_digest = 7;
+    mesh_status.asked[1].observed.zone = "unknown".to_owned();
+    let with_copies = |n| {
+        machines::all(
+            &mesh_status,
+            &[meshwork_client::NamespaceSettings { n, ..meshwork_client::NamespaceSettings::new("a") }],
+        )
+    };
+    assert!(with_copies(3).is_empty());
+    assert!(with_copies(2)[0].words().contains("the zones of mesh-2 are unknown"));
+}
+
+#[test]
 fn features_that_stay_off_in_a_new_mesh_are_reported_and_those_of_an_upgrade_are_not() {
     let findings = |features_stay_off| {
         found(|MeshStatus { first, .. }| {
