@@ -69,6 +69,8 @@ pub enum Mishap {
     HeirMemoryFull,
     /// Another member is killed, and another machine starts. Only five copies are sure to survive that.
     MemberDies,
+    /// Another member restarts. All its data is on its disk.
+    MemberRestarts,
     /// Another member is cut off for 20 s.
     MemberCutOff,
     /// The disk of another member is full.
@@ -151,6 +153,7 @@ fn with_mishap(stream: &mut Stream, mut config: Config) -> Config {
         Mishap::HeirDiskFull,
         Mishap::HeirMemoryFull,
         if config.n >= 5 { Mishap::MemberDies } else { Mishap::HeirDies },
+        Mishap::MemberRestarts,
         Mishap::MemberCutOff,
         Mishap::MemberDiskFull,
         Mishap::MemoryFills,
@@ -158,14 +161,18 @@ fn with_mishap(stream: &mut Stream, mut config: Config) -> Config {
     let mishap = stream.pick(&mishaps);
     let moment = stream.pick(&[Moment::Waiting, Moment::Proposed, Moment::Moving, Moment::Reading]);
     let is_full = stream.chance(400);
-    if matches!(mishap, Mishap::HeirDiskFull | Mishap::MemberDiskFull) {
+    if matches!(mishap, Mishap::HeirDiskFull | Mishap::MemberDiskFull | Mishap::MemberRestarts) {
         (config.disks, config.durable, config.replace_by_name) = (true, true, false);
-        config.spaces[1].ack = stream.pick(&[Ack::Log, Ack::Fsync]);
+        config.spaces.iter_mut().for_each(|space| space.ack = stream.pick(&[Ack::Log, Ack::Fsync]));
     }
     if is_full || matches!(mishap, Mishap::HeirMemoryFull | Mishap::MemoryFills) {
         // An heir in another zone would move partitions to members that are full.
         (config.memory, config.zones) = (2 << 20, 1);
         config.shards.fill(1);
+    }
+    if mishap == Mishap::MemberRestarts {
+        // A member that gains partitions counts as complete again only once it has them all.
+        config.zones = 1;
     }
     let healing = config.healing.take().map(|healing| Healing {
         replace_after_ms: Some(stream.between(4_000, 20_000)),

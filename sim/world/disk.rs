@@ -103,6 +103,8 @@ pub struct Disk {
     pub store: u64,
     /// Power was lost, and no process has resynced since: unsynced writes may be missing.
     pub lost_power: bool,
+    /// The last process ended without data in namespaces with `ack = mem`.
+    pub has_all: bool,
     /// Writes of the running process that the logs do not have yet, by shard.
     pending: Vec<VecDeque<Write>>,
 }
@@ -115,7 +117,11 @@ impl Disk {
 
     /// The weakest `ack` level whose acknowledged writes are all on this disk, as the driver reports it to shards.
     pub fn kept(&self) -> Ack {
-        if self.lost_power { Ack::Fsync } else { Ack::Log }
+        match (self.lost_power, self.has_all) {
+            (true, _) => Ack::Fsync,
+            (false, false) => Ack::Log,
+            (false, true) => Ack::Mem,
+        }
     }
 
     /// Loads each record into the shard of `process` that owns it now. Returns the number of records skipped, and the

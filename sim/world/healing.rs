@@ -147,6 +147,15 @@ impl Cluster<'_> {
                 self.kill(heir);
                 self.revive(heir);
             }
+            Mishap::MemberRestarts => {
+                let process = self.machines[usize::from(member)].process;
+                let has_all = process
+                    .is_some_and(|it| self.processes[it as usize].shards.iter().all(Shard::has_only_stored_data));
+                self.kill(member);
+                self.machines[usize::from(member)].disk.has_all = has_all;
+                self.revive(member);
+                self.machines[usize::from(member)].disk.has_all = false;
+            }
             Mishap::HeirDiskFull => self.machines[usize::from(heir)].full = 1,
             Mishap::MemberDiskFull => self.machines[usize::from(member)].full = 1,
             Mishap::HeirMemoryFull | Mishap::MemoryFills => self.fill_memory(),

@@ -145,7 +145,8 @@ pub struct ShardConfig {
     /// Whether the driver stores the data that it is given.
     pub disk: bool,
     /// The restored records include every acknowledged write of namespaces with this `ack` or a stronger one. It is
-    /// `Fsync` after any end of the last process, and `Log` if the log has lost nothing either. `None`: unknown.
+    /// `Fsync` after any end of the last process, and `Log` if the log has lost nothing either. It is `Mem` if
+    /// that process also ended with `Shard::has_only_stored_data`. `None`: unknown.
     pub kept: Option<Ack>,
     /// Seeds all random numbers of the shard.
     pub seed: u64,

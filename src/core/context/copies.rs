@@ -73,6 +73,19 @@ impl Context {
         }
     }
 
+    /// Makes the copies Ready that the disk has kept for all namespaces, if their resync would wait for a lost owner.
+    /// They are as complete as those of a node that was only paused.
+    pub(crate) fn complete_kept_copies(&mut self) {
+        if self.view.state != ReplicaState::SloppyOnly && self.view.other_layout.is_none() {
+            return;
+        }
+        let kept: Vec<TreeName> = self.readiness.syncing().filter(|tree| self.keeps(Ack::Mem, *tree)).collect();
+        for tree in kept {
+            self.stats.partitions_warmed += u64::from(self.readiness.complete(tree));
+            self.ownership.on_compared(&self.view, tree.1, &self.readiness);
+        }
+    }
+
     /// Whether this syncing copy has all writes that it ever acknowledged in namespaces with this `ack`. That holds if
     /// it was complete when the last process ended, the disk kept it, and the layout is the same. Writes that others
     /// acknowledged since are on W owners, so a quorum finds them.

@@ -10,7 +10,10 @@ use crate::{
     ring::{Layout, Ring, Role, RoleMap, RoleState, Stage},
     stats::ShardStats,
     time::Mono,
-    wire::control::{Plan, Share},
+    wire::{
+        control::{Plan, Share},
+        peer::ReplicaState,
+    },
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +59,12 @@ impl NodeFacts<'_> {
         let (layouts, absence) = (self.replicated.layouts(), self.replicated.healing().absence(node));
         let epoch = layouts.current().map_or(0, |layout| layout.epoch);
         layouts.skipped().contains(&node) && (absence.missed < epoch || absence.abandoned >= epoch)
+    }
+
+    /// During a transition, a member of the older layout that is removed and down.
+    pub fn removed_source(&self) -> Option<NodeId> {
+        let [older, _] = self.replicated.layouts().active() else { return None };
+        older.members.iter().map(|member| member.node).find(|node| self.is_removed(*node) && !self.is_up(*node))
     }
 
     /// Members of the oldest active layout that a new node has replaced, or that self-healing has removed.
@@ -121,6 +130,21 @@ impl NodeFacts<'_> {
         let waits = self.waits();
         let (missing, _, _) = self.progress();
         let refused = stats.entries_without_room > 0 || stats.entries_too_large > 0;
+        let was_member =
+            self.replicated.layouts().active().first().is_some_and(|it| it.member(self.config.node).is_some());
+        let resyncs = matches!(self.vote_state.state(), ReplicaState::Syncing | ReplicaState::SloppyOnly);
+        if let Some(lost) = self.removed_source().filter(|lost| !self.is_abandoned(*lost))
+            && was_member
+            && resyncs
+            && missing > 0
+            && !refused
+        {
+            return format!(
+                "{waits}; this node has restarted, and may need writes that only {} has: if this lasts, continue \
+                 without them with `meshwork layout skip-dead --accept-data-loss`",
+                self.name_of(lost)
+            );
+        }
         if !self.replicated.layouts().in_transition() || missing == 0 || !refused {
             return waits;
         }

@@ -412,11 +412,12 @@ impl Node {
     }
 
     /// The layout under which all copies of this node have every write that they acknowledged, as far as the disk keeps
-    /// writes.
+    /// writes. During a transition away from a lost member, that is the older layout: a restart could not resync.
     fn complete_layout(&self) -> Option<LayoutName> {
         let layouts = self.replicated.layouts();
         let is_behind = self.rejoin.is_resetting() || self.replicated.healing().absence(self.config.node).is_open();
-        let current = layouts.current_name().filter(|_| !layouts.in_transition() && !is_behind);
+        let is_steady = !layouts.in_transition() || self.facts().removed_source().is_some();
+        let current = layouts.names().first().copied().filter(|_| is_steady && !is_behind);
         match self.vote_state.state() {
             ReplicaState::Ready => current.filter(|_| self.all_synced),
             // The node has not resynced since its start, so only the claim on its disk counts.

@@ -227,6 +227,12 @@ impl Shard {
         self.cx.config.memory
     }
 
+    /// Whether a restart from the disk would lose nothing: no namespace with `ack = mem` has an entry or a tombstone,
+    /// or has evicted one.
+    pub fn has_only_stored_data(&self) -> bool {
+        self.cx.replica.has_only_stored_data()
+    }
+
     /// Whether namespaces without eviction must leave a tenth of the memory to the others. On by default.
     pub fn set_cache_reserve(&mut self, is_on: bool) {
         self.cx.replica.set_cache_reserve(is_on);

@@ -534,6 +534,7 @@ impl Shard {
         restore::drop_unneeded_hidden(cx);
         cx.forget_replaced_keys();
         self.handoff.expire(cx);
+        cx.complete_kept_copies();
         let all_vote = cx.view.state == ReplicaState::Ready && cx.readiness.len() == 0;
         let all_vote = all_vote && !cx.readiness.incomplete().has_unknown_keys();
         if self.pending_view.is_none() {

@@ -83,3 +83,29 @@ fn a_copy_that_was_away_is_outvoted_on_what_was_written_and_deleted_meanwhile() 
         assert_eq!(rig.call(node, &get("deleted")).status, Status::NotFound);
     }
 }
+
+/// Otherwise self-healing could not replace the lost owner.
+#[test]
+fn a_copy_that_lost_nothing_in_any_namespace_is_ready_without_a_lost_owner() {
+    for (kept, is_ready) in [(Ack::Mem, true), (Ack::Log, false)] {
+        let mut rig = rig_of(Ack::Log);
+        assert_written(&rig.call(A, &put("k", "v")));
+        rig.kill(C);
+        rig.all_believe_down(C, true);
+        rig.kill(B);
+        rig.restart_complete(B, kept);
+        rig.set_state(B, crate::wire::peer::ReplicaState::SloppyOnly);
+        rig.run_for(std::time::Duration::from_secs(10));
+        assert_eq!(rig.stats(B).partitions_warming_in_use == 0, is_ready, "{kept:?}");
+    }
+}
+
+#[test]
+fn a_tombstone_in_memory_is_data_that_a_restart_would_lose() {
+    let mut rig = rig_of(Ack::Log);
+    let has_only_stored_data = |rig: &Rig| rig.nodes[A].shard.as_ref().unwrap().has_only_stored_data();
+    assert_written(&rig.call(A, &put("k", "v")));
+    assert!(has_only_stored_data(&rig));
+    assert_written(&rig.call(A, &Call::delete("k")));
+    assert!(!has_only_stored_data(&rig));
+}

@@ -117,6 +117,8 @@ pub(crate) struct Store {
     reader: ArcSwap<RecordReader>,
     /// Shards that may still queue writes.
     shards: AtomicUsize,
+    /// Shards that have not called `on_all_stored`.
+    shards_with_memory: AtomicUsize,
     /// Whether the store's thread has ended.
     pub(crate) ending: WriterShutdown,
     /// Whether that thread has synced the last writes, or logged why it could not. It ends later, after fjall's merges.
@@ -136,6 +138,7 @@ impl Store {
             queue: Queue::new(options.queue),
             reader: ArcSwap::default(),
             shards: AtomicUsize::new(shards.into()),
+            shards_with_memory: AtomicUsize::new(shards.into()),
             ending: WriterShutdown::default(),
             synced: AtomicBool::new(false),
             resynced: AtomicBool::new(false),
@@ -152,6 +155,16 @@ impl Store {
     /// Whether `on_resynced` was called.
     pub(crate) fn has_resynced(&self) -> bool {
         self.resynced.load(Ordering::Acquire)
+    }
+
+    /// Notes that a shard takes no more writes, and holds no data that a restart would lose.
+    pub(crate) fn on_all_stored(&self) {
+        self.shards_with_memory.fetch_sub(1, Ordering::AcqRel);
+    }
+
+    /// Whether all shards have called `on_all_stored`.
+    fn is_all_stored(&self) -> bool {
+        self.shards_with_memory.load(Ordering::Acquire) == 0
     }
 
     /// Queues a shard's writes without blocking.

@@ -260,10 +260,10 @@ impl Recovery {
             }),
         };
         // The record of a clean shutdown counts only if it could be removed.
-        let closed = checkpoint::take_closed(&recovery.location.store()).unwrap_or_default();
+        let (closed, kept) = checkpoint::take_closed(&recovery.location.store()).unwrap_or_default();
         match opened {
             Ok(log) => {
-                recovery.kept = Some(if closed > 0 && closed == log.number() { Ack::Log } else { Ack::Fsync });
+                recovery.kept = Some(if closed > 0 && closed == log.number() { kept } else { Ack::Fsync });
                 if log.cut() > 0 {
                     let words = format!(
                         "the store {} ended in damaged writes that were never synced, as a loss of power leaves them: {} bytes were cut off, and all synced entries are there",

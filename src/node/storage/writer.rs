@@ -198,11 +198,14 @@ impl Writer {
             }
         }
         // A clean stop does not bring back writes that an earlier power loss destroyed. Only a resync does.
-        let is_complete = self.recovery.kept() == Some(Ack::Log) || self.store.has_resynced();
+        let has_all = |ack| self.recovery.kept().is_some_and(|kept| kept <= ack) || self.store.has_resynced();
+        let (is_complete, is_all_stored) = (has_all(Ack::Log), has_all(Ack::Mem) && self.store.is_all_stored());
         if let Some(log) = &mut self.recovery.log {
             match log.sync() {
                 // Without this record, the next process only resyncs more than it needs to.
-                Ok(()) if is_complete => drop(checkpoint::note_closed(&self.recovery.location.store(), log.number())),
+                Ok(()) if is_complete => {
+                    drop(checkpoint::note_closed(&self.recovery.location.store(), log.number(), is_all_stored))
+                }
                 Ok(()) => {}
                 Err(error) => tracing::warn!(%error, "the store could not be synced at the end"),
             }

@@ -125,6 +125,16 @@ pub(crate) async fn run(worker_ref: WorkerRef, drain: Duration) -> Instant {
     endpoint.close(STOP_CODE, STOPPING);
     // Peers that miss the close frame time out by themselves.
     let _ = tokio::time::timeout(FINISH_WITHIN, endpoint.wait_idle()).await;
+    // No request runs on any thread, and no peer can get another vote from this one.
+    if let Some(store) = shared.store.as_ref().filter(|_| is_drained && shared.all_drained() && !shared.has_panicked())
+    {
+        let worker = &mut *worker_ref.borrow_mut();
+        worker.shard.take();
+        if worker.shard.has_only_stored_data() {
+            store.on_all_stored();
+        }
+        worker.shard.release();
+    }
     until.into_std().max(Instant::now()) + STORE_WITHIN
 }
 

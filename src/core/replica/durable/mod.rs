@@ -231,6 +231,12 @@ impl Replica {
         self.config.kept.is_some_and(|least| ack >= least) && !self.durable.has_unusable_record
     }
 
+    /// See `Shard::has_only_stored_data`.
+    pub(crate) fn has_only_stored_data(&self) -> bool {
+        let is_used = |slot| self.table.has_records(slot) || self.table.has_evicted_since_flush(slot);
+        self.namespaces().all(|(_, rules)| rules.ack.is_durable() || !is_used(rules.slot))
+    }
+
     /// Writes the current state of all changed records. Called after every batch of inputs, and before a vote.
     pub(crate) fn store_changes(&mut self, disk: &mut Disk<'_>) {
         if !self.config.disk || self.table.is_unchanged() && disk.hints.is_unchanged() {
