@@ -101,10 +101,15 @@ impl VoteState {
     /// All shards report that their copies compared with enough other owners. Reports from before the shards heard that
     /// they are Syncing do not count.
     pub fn on_compared(&mut self, now: Mono) {
-        let syncs = matches!(self.state, ReplicaState::Syncing | ReplicaState::SloppyOnly);
-        if syncs && now.since(self.syncing_since) >= COMPARED_AFTER {
+        if self.shards_know_of_resync(now) {
             self.state = ReplicaState::Ready;
         }
+    }
+
+    /// Whether the node resyncs, and the figures of its shards show that.
+    pub fn shards_know_of_resync(&self, now: Mono) -> bool {
+        let syncs = matches!(self.state, ReplicaState::Syncing | ReplicaState::SloppyOnly);
+        syncs && now.since(self.syncing_since) >= COMPARED_AFTER
     }
 
     /// The state of this node's copies.

@@ -211,7 +211,11 @@ impl Node {
         let receives = layouts.in_transition() && layouts.stage(me) < Some(Stage::Synced);
         let is_new = layouts.active().first().is_some_and(|oldest| oldest.member(me).is_none());
         let has_all = receives || stats.partitions_warming_in_use == 0;
-        let is_ready = self.vote_state.state() == ReplicaState::Ready && has_all;
+        // Trees with a number of copies that no namespace has may wait for a dead owner forever, and hold no data.
+        let lacks_only_unused = self.vote_state.shards_know_of_resync(now)
+            && stats.partitions_ready + stats.partitions_warming == self.trees_owned()
+            && stats.partitions_warming_in_use == 0;
+        let is_ready = self.vote_state.state() == ReplicaState::Ready && has_all || lacks_only_unused;
         let partitions: u64 = self.reports.values().map(|report| u64::from(report.partitions)).sum();
         let last = self.replicated.report(me).and_then(|report| report.vote.as_ref());
         Some(Vote {

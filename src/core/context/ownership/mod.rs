@@ -397,6 +397,7 @@ impl Ownership {
             let (fresh, tried): (Vec<u16>, Vec<u16>) = next.iter().copied().partition(|member| !failed(member));
             let going_on = going_on.filter(|member| !failed(member));
             let chosen = going_on.into_iter().chain(fresh).chain(tried).find(|member| reachable(*member));
+            let has_unready = transfer.done.values().any(|is_ready| !is_ready);
             let Some(transfer) = self.wanted.get_mut(&partition) else { continue };
             match chosen {
                 Some(member) => {
@@ -412,8 +413,8 @@ impl Ownership {
                     self.pacer.on_request(now);
                     asks.push(PartRequest { partition, member, after: transfer.after, number: transfer.ask });
                 }
-                None if next.is_empty() => {
-                    // All sources were asked, and too few were Ready. Ask the others again later.
+                None if next.is_empty() || has_unready && !next.iter().any(|it| owners::is_up(view, *it)) => {
+                    // All live sources were asked, and too few were Ready. Ask the others again later.
                     transfer.done.retain(|_, ready| *ready);
                     transfer.not_before = now + START_OVER_AFTER;
                     wake = wake.min(transfer.not_before);
