@@ -19,8 +19,7 @@ x-node: &node
     MESHWORK_CLUSTER__NAME: meshwork
     # A new mesh keeps its Redis databases on disk. For a cache, add MESHWORK_CLUSTER__DEFAULT_EVICTION: "on".
     MESHWORK_CLUSTER__DEFAULT_DURABLE: "true"
-    # Self-healing. A node whose volume was lost takes the place of the member of its name.
-    MESHWORK_CLUSTER__REPLACE_BY_NAME: "true"
+    # Self-healing: a new node, as one whose volume was lost, replaces a member that stays down.
     MESHWORK_CLUSTER__REPLACE_AFTER: 2m
     MESHWORK_CLUSTER__REMOVE_AFTER: 15m
     MESHWORK_NODE__SHARDS: "1"

@@ -97,6 +97,16 @@ class Project:
         assert codes == [0, 0, 0], codes
         self.addresses.clear()
 
+    def lose_volume(self, name: str, volume: str) -> None:
+        """Kills a node, and starts it with an empty volume. It is healthy once self-healing has given it its place."""
+        self.nodes[name].kill()
+        self.nodes[name].wait()
+        shutil.rmtree(self.folder / volume)
+        self.run("setup")
+        with open(self.folder / "nodes.log", "a", encoding="utf-8") as log:
+            self.nodes[name] = self.launch(name, self.services[name]["command"], stdout=log, stderr=log)
+        wait_for(lambda: self.health(name), 2 * READY_WITHIN)
+
     def first_line(self, name: str, port: int, request: str, ca: str) -> str:
         """Asks a node over TLS, as a client of its published port does."""
         tls = ssl.create_default_context(cadata=ca)
@@ -130,10 +140,9 @@ def life(project: Project) -> None:
     ):
         answer = project.first_line("mesh-1", port, request, ca)
         assert answer.startswith(expected), f"{answer} instead of {expected}"
-    project.down()
 
-    shutil.rmtree(project.folder / "data-2")
-    project.up()
+    project.run("cli", "check", "rollout", "--wait", "2m")
+    project.lose_volume("mesh-2", "data-2")
     project.run("cli", "check", "rollout", "--wait", "2m")
     members = json.loads(project.run("cli", "status", "--output", "json"))["members"]
     assert sorted(it["name"] for it in members if it["partitions"]) == sorted(project.nodes), members
