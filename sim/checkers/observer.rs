@@ -262,8 +262,9 @@ impl Observer {
     }
 
     /// A shard reports its syncing trees.
-    pub fn on_syncing(&mut self, site: Site, trees: impl Iterator<Item = (u8, PartitionId)>) {
+    pub fn on_syncing(&mut self, site: Site, has_lost_nothing: bool, trees: impl Iterator<Item = (u8, PartitionId)>) {
         if let Some(observed) = self.observed.get_mut(&site) {
+            observed.sync_state.has_lost_nothing = has_lost_nothing;
             observed.sync_state.on_syncing(observed.view.as_deref(), trees.collect());
         }
     }

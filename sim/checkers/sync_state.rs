@@ -2,7 +2,8 @@
 //!
 //! A syncing replica may vote once its shard says so, and only after it synced with enough other owners. That takes
 //! N−W+1 owners of one active layout, or all if there are fewer, by anti-entropy or by a range transfer. The replica
-//! keeps that right under another ring as long as it stays owned.
+//! keeps that right under another ring as long as it stays owned. A replica also has it if the simulator
+//! restarted its node without the loss of any data, and the node's disk was complete (`View::kept`).
 //!
 //! A replica that a newer layout adds is syncing although its node is Ready. It may vote in sloppy requests once all
 //! available data arrived. The checker reads only the shard's own list of syncing trees.
@@ -27,6 +28,8 @@ pub(super) struct SyncState {
     heard: BTreeSet<NodeId>,
     /// Trees that had synced with enough owners when they began to vote.
     proven: BTreeSet<Tree>,
+    /// The last process had no data beside that on its disk.
+    pub(super) has_lost_nothing: bool,
 }
 
 fn is_syncing(view: &View) -> bool {
@@ -59,7 +62,9 @@ impl SyncState {
     pub(super) fn on_syncing(&mut self, view: Option<&View>, trees: BTreeSet<Tree>) {
         let before = std::mem::replace(&mut self.syncing, trees);
         if let Some(view) = view {
-            let heard = |tree: &Tree| has_heard(view, *tree, &self.heard);
+            let owned = |tree: &Tree| view.oldest().is_some_and(|ring| ring.is_owner(tree.1, view.me));
+            let is_kept = |tree: &Tree| self.has_lost_nothing && view.kept && owned(tree);
+            let heard = |tree: &Tree| has_heard(view, *tree, &self.heard) || is_kept(tree);
             self.proven.extend(before.difference(&self.syncing).copied().filter(heard));
         }
         self.proven.retain(|tree| !self.syncing.contains(tree));

@@ -54,6 +54,8 @@ pub struct Process {
     pub tiers: Vec<Driver>,
     /// When it started.
     pub started: Time,
+    /// Its disk has all data of the process before it.
+    pub has_lost_nothing: bool,
     /// Whether it still runs.
     pub alive: bool,
     /// The end of its current pause.
@@ -349,6 +351,7 @@ impl Process {
             shards,
             tiers: Vec::new(),
             started,
+            has_lost_nothing: kept == Some(Ack::Mem),
             alive: true,
             paused_until: 0,
             links: BTreeMap::new(),

@@ -56,7 +56,7 @@ impl Cluster<'_> {
     pub(crate) fn note_syncing(&mut self, site: Site) {
         let shard = &self.processes[site.process as usize].shards[usize::from(site.shard)];
         if self.observer.has_syncing_changed(site, shard.syncing()) {
-            self.observer.on_syncing(site, shard.syncing());
+            self.observer.on_syncing(site, self.processes[site.process as usize].has_lost_nothing, shard.syncing());
         }
     }
 }
