@@ -39,7 +39,7 @@ use std::{
 };
 
 /// Together these cover every pair of rows. After a new row, the test of that in `plan` prints new seeds.
-const FIXED_SEEDS: &[u64] = &[9683, 8384, 9615, 9828, 4690, 9429, 9957, 9104, 6568, 6839, 1488, 9291, 9552, 7118, 9696];
+const FIXED_SEEDS: &[u64] = &[9837, 9782, 9883, 9651, 4690, 9659, 9957, 6639, 7216, 3814, 9190, 8955, 9951, 9759, 9552];
 /// Runs mostly wait for the timers of nodes, so several fit on two cores.
 const RUNS_AT_ONCE: usize = 3;
 /// The most nodes of all runs at once. More would starve each other, and be taken for dead.

@@ -122,7 +122,7 @@ fn writes_fail_when_only_keys_without_an_expiry_are_left() {
     let change = || operate(&mesh, "namespace set default --eviction volatile --dry-run");
     wait_until("the refusal of a namespace that has evicted", || change().code() != 0);
     operate(&mesh, "namespace set default --eviction none").ended(5).says(&["meshwork namespace flush default"]);
-    operate(&mesh, "namespace flush default --yes").done();
+    operate(&mesh, "namespace flush default").done();
     wait_until("the change of a flushed namespace", || change().code() == 0);
 }
 
