@@ -58,8 +58,12 @@ fn a_value_that_is_too_large_there_is_counted_and_the_limits_of_local_writes_ref
     let (mut in_eu, mut in_us) = (db1(&eu, 0), db1(&us, 0));
     regions::crosses(&mut in_eu, &mut in_us, "long", &"v".repeat(10_000));
     assert_eq!(in_us.ask("TTL long"), ":-1");
-    expect(&mut in_eu, &format!("SET huge {}", "v".repeat(5 << 20)), "+OK");
+    let huge = "v".repeat(5 << 20);
+    expect(&mut in_eu, &format!("SET cached {huge} EX 900"), "+OK");
     assert_eq!(expect_refusal(&eu, "too_large", "misses in us")["waiting"], 0);
+    // A key without an expiry is never dropped.
+    expect(&mut in_eu, &format!("SET kept {huge}"), "+OK");
+    assert_eq!(expect_refusal(&eu, "memory", "in us")["waiting"], 1);
 }
 
 #[test]

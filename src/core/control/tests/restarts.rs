@@ -114,7 +114,7 @@ fn a_founder_that_has_missed_an_older_mesh_does_not_end_its_time_for_a_rollback(
     let nodes = mesh(&mut rig, ControlRig::leave_features_off);
     let founder = start_founder(&mut rig, 4);
     rig.run(seconds(5));
-    rig.input(nodes[0], NodeInput::Seeds(vec![ControlRig::address(4)]));
+    rig.input(founder, NodeInput::Seeds(vec![ControlRig::address(1)]));
     rig.run(seconds(180));
     assert_eq!(members(&rig, founder), [1, 2, 3, 4]);
     assert!(!rig.node(founder).is_on(Feature::Revocations) && lacks_volatile_links(&mut rig, nodes[0]));
