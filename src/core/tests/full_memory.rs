@@ -34,7 +34,7 @@ fn fill(rig: &mut Rig, size: usize) -> (u32, String) {
 
 #[test]
 fn an_error_names_the_limit_that_was_reached_and_deletes_make_room() {
-    for (memory_max, words) in [(None, "memory.limit"), (Some(1 << 20), "memory_max")] {
+    for (memory_max, words) in [(None, "memory is full"), (Some(1 << 20), "memory_max")] {
         let mut rig = rig(memory_max);
         let (keys, text) = fill(&mut rig, 1_000);
         assert!(text.contains(words), "{text}");
