@@ -156,7 +156,11 @@ impl Cluster<'_> {
                 self.revive(member);
                 self.machines[usize::from(member)].disk.has_all = false;
             }
-            Mishap::HeirDiskFull => self.machines[usize::from(heir)].full = 1,
+            Mishap::HeirDiskFull => {
+                self.machines[usize::from(heir)].full = 1;
+                // An earlier second machine would join as a further member, and none could take the heir's place.
+                self.serve_until(heir, Moment::Proposed);
+            }
             Mishap::MemberDiskFull => self.machines[usize::from(member)].full = 1,
             Mishap::HeirMemoryFull | Mishap::MemoryFills => self.fill_memory(),
             Mishap::MemberCutOff => {
