@@ -219,7 +219,7 @@ impl Cluster<'_> {
             if is_there || reads || self.has_failed() {
                 return;
             }
-            if millis * MS % POLL_EVERY == 0 {
+            if (millis * MS).is_multiple_of(POLL_EVERY) {
                 self.ask_some(POLL_EVERY / REQUEST_EVERY);
             }
             self.run_until(self.at + MS);

@@ -22,6 +22,7 @@ use std::time::Duration;
 /// A clock runs fast or slow by at most one part in this many. That is chrony's fastest slew, 8.3 %.
 const SLEW_PARTS: u64 = 12;
 /// The time by which the slowest clock falls behind the fastest one, while that counts a lease.
+#[expect(clippy::cast_possible_truncation, reason = "a lease is short")]
 const DRIFT_MAX: Duration = Duration::from_millis((2 * LEASE.as_millis() as u64).div_ceil(SLEW_PARTS + 1));
 /// A holder stops reading this long before the promise ends.
 const MARGIN: Duration = DRIFT_MAX.saturating_add(READ_CLOCK_LAG_MAX);
