@@ -11,7 +11,7 @@ use crate::support::{
     mesh::{Mesh, Node, Plan, tcp_port, udp_block},
     process::{BINARY, Process, binary, clean},
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
-    releases::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, with_binary},
+    releases::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, with_binary},
     resp::{Client, is_late, port},
     wait::{LIMIT, run, wait_for, wait_until},
 };
@@ -182,6 +182,7 @@ fn wait_until_shown(mesh: &Mesh, number: usize, program: Program) {
     let commit = match program.version {
         _ if program.binary == Path::new(BINARY) => env!("BUILD_COMMIT"),
         "0.1.3" => "4b9d95f",
+        "0.1.4" => "d3e1740",
         _ => "",
     };
     for asked in 0..3 {
@@ -352,13 +353,13 @@ fn upgrade(release: Release, order: [usize; 3]) {
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn a_mesh_is_upgraded_rolled_back_and_finalized_without_losing_a_write() {
-    upgrade(V0_1_3, [0, 1, 2]);
+    upgrade(V0_1_4, [0, 1, 2]);
 }
 
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn the_order_of_the_nodes_does_not_matter() {
-    upgrade(V0_1_3, [2, 1, 0]);
+    upgrade(V0_1_4, [2, 1, 0]);
 }
 
 #[test]
@@ -466,14 +467,16 @@ fn serves_the_client_of(release: Release, plan: Plan) {
 #[test]
 #[ignore = "needs the released binaries: bash .ci/run upgrades"]
 fn the_clients_of_all_released_versions_are_served() {
-    [V0_1_0, V0_1_1, V0_1_2, V0_1_3].into_iter().for_each(|release| serves_the_client_of(release, Plan::default()));
+    [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4]
+        .into_iter()
+        .for_each(|release| serves_the_client_of(release, Plan::default()));
 }
 
 /// They compute other owners, so on five nodes they ask nodes that have no copy.
 #[test]
 #[ignore = "needs the released binaries: bash .ci/run upgrades"]
 fn the_clients_of_all_released_versions_are_served_with_slot_placement() {
-    for release in [V0_1_0, V0_1_1, V0_1_2, V0_1_3] {
+    for release in [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4] {
         let sets = vec!["cluster.placement=slots"];
         serves_the_client_of(release, Plan { nodes: 5, shards: 2, sets, ..Plan::default() });
     }

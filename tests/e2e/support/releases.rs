@@ -18,6 +18,7 @@ pub(crate) const V0_1_0: Release = Release { version: "0.1.0", variable: "MESHWO
 pub(crate) const V0_1_1: Release = Release { version: "0.1.1", variable: "MESHWORK_RELEASE_0_1_1" };
 pub(crate) const V0_1_2: Release = Release { version: "0.1.2", variable: "MESHWORK_RELEASE_0_1_2" };
 pub(crate) const V0_1_3: Release = Release { version: "0.1.3", variable: "MESHWORK_RELEASE_0_1_3" };
+pub(crate) const V0_1_4: Release = Release { version: "0.1.4", variable: "MESHWORK_RELEASE_0_1_4" };
 
 impl Release {
     /// The path of its binary. Without one, `test` is named as skipped.
