@@ -3,11 +3,13 @@
 //! A change is a compare-and-set on the previous settings, so concurrent changes by two operators are detected.
 
 use crate::manage::changes::Changed;
+use crate::manage::mesh_settings;
 use crate::manage::namespaces::{self, object};
 use crate::{Error, members, rpc, units};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
 use meshwork_core::features::Feature;
 use meshwork_core::namespace::{Eviction, MergeMode, Namespace, Reads, SendMode};
+use meshwork_core::wire::control::SettingsReport;
 use serde_json::{Map, Value};
 
 /// The settings that can change, in display order.
@@ -49,29 +51,58 @@ pub struct Prepared {
 /// No node answered, the namespace does not exist, or a setting is unknown, fixed or invalid. Or the namespace has
 /// evicted entries, and would no longer evict those without an expiry.
 pub async fn prepare(mesh: &Mesh, name: &str, settings: Map<String, Value>) -> Result<Prepared, Error> {
-    let prepared = judge(namespaces::one(mesh, name).await?, settings)?;
-    if prepared.before.eviction == Eviction::On && prepared.after.eviction != Eviction::On {
-        check_nothing_evicted(mesh, name).await?;
+    let mut prepared = judge(namespaces::one(mesh, name).await?, settings)?;
+    let followers = followers(mesh, &prepared.before, &prepared.after).await?;
+    let (before, after) = (prepared.before.eviction, prepared.after.eviction);
+    if before == Eviction::On && after != Eviction::On {
+        check_nothing_evicted(mesh, &[&[name.to_owned()], &followers[..]].concat()).await?;
+    }
+    if !followers.is_empty() {
+        let (names, first) = (followers.join(", "), &followers[0]);
+        prepared.effect += &format!(" The databases that follow {name} change too: {names}.");
+        if before != Eviction::On && after == Eviction::On {
+            prepared.warnings.push(format!(
+                "Keys without an expiry can then be evicted in {names}, too. To keep them, run a command such as \
+                 `meshwork namespace set {first} --eviction {}` before the memory is full.",
+                prepared.before.eviction_name()
+            ));
+        }
     }
     Ok(prepared)
 }
 
+/// The namespaces that would change with this one, because they follow the settings of database 0.
+///
+/// # Errors
+/// No node answered.
+pub async fn followers(mesh: &Mesh, before: &Namespace, after: &Namespace) -> Result<Vec<String>, Error> {
+    if Namespace::like(before, &before.name) == Namespace::like(after, &before.name) {
+        return Ok(Vec::new());
+    }
+    let is_first = |it: &SettingsReport| it.settings.databases(&it.configured_databases).first() == Some(&before.name);
+    let mut names = mesh_settings::read(mesh).await?.filter(is_first).map_or_default(|report| report.first_used);
+    names.retain(|name| *name != before.name);
+    names.sort();
+    Ok(names)
+}
+
 /// Owners evict by themselves, so one may hold a value whose successor the others have evicted. Only the policy `on`
 /// keeps such a value from returning.
-async fn check_nothing_evicted(mesh: &Mesh, name: &str) -> Result<(), Error> {
+async fn check_nothing_evicted(mesh: &Mesh, names: &[String]) -> Result<(), Error> {
     let mut up = rpc::status(mesh).await?.members;
     up.retain(|member| member.role != "removed" && member.health != "down");
     let reports = members::ask(mesh, up).await;
     let mut figures = reports.iter().flat_map(|it| &it.reported).flat_map(|status| status.namespaces.iter().flatten());
-    if !figures.any(|it| it.name == name && it.has_evicted) {
+    let Some(name) = figures.find(|it| it.has_evicted && names.contains(&it.name)).map(|it| &it.name) else {
         return Ok(());
-    }
+    };
     Err(Error::Refused {
         what: format!(
             "{name} has evicted entries, so under another policy older values could return, and keys could lack copies"
         ),
         next: format!(
-            "run `meshwork namespace flush {name}`, and change the policy then; to keep its keys, back it up first"
+            "run `meshwork namespace flush {name}`, and change the policy some seconds later; to keep its keys, \
+             back it up first"
         ),
     })
 }

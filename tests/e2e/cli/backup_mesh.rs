@@ -139,6 +139,23 @@ fn database_0_of_a_cache_arrives_in_database_0_of_a_durable_mesh() {
 }
 
 #[test]
+fn a_change_of_database_0_names_its_followers_and_a_restore_spares_them() {
+    let (cache, queues) = (started(planned(&["cluster.default_eviction=on"])), started(planned(&[])));
+    redis(&cache, "", 0).ask_until("SET page cached", "OK");
+    admin(&cache, "backup all").done();
+    copy("all", &cache, &queues);
+    redis(&queues, "", 2).ask_until("SET job waits", "OK");
+
+    admin(&queues, "namespace set default --eviction on --dry-run").done().says(&["can then be evicted in db2"]);
+    let changes = ["default: eviction changes from volatile to on", "db2 keeps its settings"];
+    admin(&queues, "restore all --dry-run").done().says(&changes);
+    admin(&queues, "restore all").done().says(&changes);
+    for (name, eviction) in [("default", "on"), ("db2", "volatile")] {
+        assert_eq!(admin(&queues, &format!("namespace show {name} -o json")).done().json()["eviction"], eviction);
+    }
+}
+
+#[test]
 fn a_restore_that_does_not_fit_fails_and_keeps_the_old_collection() {
     let mesh = started(planned(&[]));
     let (mut client, value) = (redis(&mesh, "", 0), "v".repeat(4_000));

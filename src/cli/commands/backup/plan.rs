@@ -41,6 +41,8 @@ pub(super) struct Plan {
     pub(super) destinations: BTreeMap<usize, Destination>,
     /// The databases that get another namespace.
     pub(super) databases: BTreeMap<u32, String>,
+    /// Namespaces with entries that are not in the backup, and would follow the restored settings of database 0.
+    bystanders: Vec<NamespaceSettings>,
     /// The changes of tokens, and the nodes that store them and the databases. Only a whole mesh has these.
     mesh_changes: Option<(Survey, Vec<SettingsChange>)>,
 }
@@ -263,6 +265,7 @@ impl Plan {
             };
             plan.destinations.insert(position, destination);
         }
+        plan.bystanders = plan.find_bystanders(mesh, &all).await?;
         let wanted = Vec::from_iter(header.databases.iter().map(|name| adaptation.name(name).to_owned()));
         plan.databases = plan.remapped(&databases, &wanted);
         for (number, name) in plan.databases.iter().filter(|_| !replaces) {
@@ -279,6 +282,35 @@ impl Plan {
         changes.extend(mesh_state::certificate_change(mesh, header, own).await?);
         plan.mesh_changes = Some((tokens.survey, changes));
         Ok(plan)
+    }
+
+    async fn find_bystanders(&self, mesh: &Mesh, all: &[NamespaceSettings]) -> Result<Vec<NamespaceSettings>, Failure> {
+        let is_restored = |name: &str| self.destinations.values().any(|it| it.wanted.name == name);
+        let mut found = Vec::new();
+        for (existing, wanted) in self.changed_namespaces() {
+            let followers = settings::followers(mesh, existing, wanted).await?;
+            for other in all.iter().filter(|it| followers.contains(&it.name) && !is_restored(&it.name)) {
+                if !is_empty(mesh, &other.name).await? {
+                    found.push(other.clone());
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The present and the final settings of each existing namespace that gets other ones.
+    fn changed_namespaces(&self) -> impl Iterator<Item = (&NamespaceSettings, &NamespaceSettings)> {
+        let existing = self.destinations.values().filter_map(|it| Some((it.existing.as_ref()?, &it.wanted)));
+        existing.filter(|(existing, wanted)| existing != wanted)
+    }
+
+    /// Describes the changes of settings, one line for each existing namespace.
+    pub(super) fn setting_changes(&self) -> Vec<String> {
+        let changed = self.changed_namespaces();
+        let changed = changed.map(|(old, new)| settings::prepare_replacement(old.clone(), new.clone()).effect);
+        let kept =
+            self.bystanders.iter().map(|it| format!("{} keeps its settings, and stops following database 0.", it.name));
+        changed.chain(kept).collect()
     }
 
     /// The databases that must change, so that each restored namespace has its saved number and no other.
@@ -306,6 +338,9 @@ impl Plan {
 
     /// Makes the changes that precede the entries. The readers of a namespace come before any token.
     pub(super) async fn begin(&self, mesh: &Mesh, output: Output) -> Result<(), Failure> {
+        for bystander in &self.bystanders {
+            create(mesh, bystander, output).await?;
+        }
         let changes_any = self.destinations.values().any(|it| it.existing.as_ref() != Some(&it.interim));
         let reports = self.mesh_changes.iter().flat_map(|(survey, _)| &survey.present);
         let first_used = Vec::from_iter(reports.flat_map(|(_, report)| &report.first_used));

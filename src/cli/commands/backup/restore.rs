@@ -102,6 +102,7 @@ pub(crate) async fn restore(args: RestoreArgs, output: Output) -> Result<(), Fai
         }
         (None, None) => unreachable!("the only namespace of a backup is selected"),
     };
+    plan.setting_changes().iter().for_each(|change| output.say(change));
     let (mut counts, mut refusal) = (Vec::new(), None);
     if args.client.dry_run {
         counts.extend(plan.destinations.keys().map(|position| {

@@ -208,7 +208,13 @@ impl Export<'_> {
         // All databases are checked before the first write.
         for (number, settings) in databases {
             let mut connection = self.dialer.connect(&address.endpoint).await?;
-            connection.select(*number).await?;
+            connection.select(*number).await.map_err(|failure| {
+                let next = format!(
+                    "give Redis more than {number} in its setting `databases`, and allow its user SELECT; or end the \
+                     URL with /NUMBER to copy one database"
+                );
+                Failure { what: format!("database {number}: {}", failure.what), ..failure }.next(next)
+            })?;
             let keys: u64 = connection.require(&["DBSIZE"]).await?.parsed().unwrap_or_default();
             if keys > 0 && !replaces {
                 let what = format!("database {number} of Redis at {} has {keys} keys", address.endpoint);
