@@ -35,7 +35,11 @@ from wan import ROUND_TRIPS, STARTED, Client, ErrorReply, Network, Region, in_pa
 
 # Only `kept` has counters and collections: after an eviction or a flush their additions could not be counted.
 KEPT, FLUSHED = "kept", "flushed"
-LINKED = {KEPT: ["--eviction", "none"], FLUSHED: ["--eviction", "none"], EVICTING: ["--eviction", "on", "--memory-max", "1MiB"]}
+LINKED = {
+    KEPT: ["--eviction", "none"],
+    FLUSHED: ["--eviction", "none"],
+    EVICTING: ["--eviction", "on", "--memory-max", "1MiB"],
+}
 DATABASES = [UNLINKED, *LINKED]
 # The keys that each phase adds. Later phases seldom write them, so they do not hide a lost write.
 STRINGS = {KEPT: 24, FLUSHED: 8, EVICTING: 16, UNLINKED: 4}
