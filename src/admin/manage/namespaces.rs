@@ -145,7 +145,7 @@ pub async fn effect_of_creating(mesh: &Mesh, namespace: &Namespace) -> Result<(b
     }
 }
 
-async fn is_from_first_use(mesh: &Mesh, name: &str) -> Result<bool, Error> {
+pub(super) async fn is_from_first_use(mesh: &Mesh, name: &str) -> Result<bool, Error> {
     Ok(super::mesh_settings::read(mesh).await?.is_some_and(|report| report.first_used.iter().any(|it| it == name)))
 }
 

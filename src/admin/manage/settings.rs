@@ -43,6 +43,8 @@ pub struct Prepared {
     pub effect: String,
     /// Warnings for the operator, one line each.
     pub warnings: Vec<String>,
+    /// No setting changes, but the namespace stops following database 0.
+    detaches: bool,
 }
 
 /// Describes the effect of applying these JSON `settings` to the named namespace.
@@ -51,7 +53,12 @@ pub struct Prepared {
 /// No node answered, the namespace does not exist, or a setting is unknown, fixed or invalid. Or the namespace has
 /// evicted entries, and would no longer evict those without an expiry.
 pub async fn prepare(mesh: &Mesh, name: &str, settings: Map<String, Value>) -> Result<Prepared, Error> {
+    let names_any = !settings.is_empty();
     let mut prepared = judge(namespaces::one(mesh, name).await?, settings)?;
+    if names_any && prepared.before == prepared.after && namespaces::is_from_first_use(mesh, name).await? {
+        let effect = format!("{name} keeps these settings, and stops following database 0.");
+        return Ok(Prepared { effect, detaches: true, ..prepared });
+    }
     let followers = followers(mesh, &prepared.before, &prepared.after).await?;
     let (before, after) = (prepared.before.eviction, prepared.after.eviction);
     if before == Eviction::On && after != Eviction::On {
@@ -129,13 +136,13 @@ fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Er
     after.check(u8::MAX).map_err(|error| wrong(error.to_string()))?;
     let effect = effect(&before, &after);
     let warnings = warnings(&before, &after);
-    Ok(Prepared { before, after, effect, warnings })
+    Ok(Prepared { before, after, effect, warnings, detaches: false })
 }
 
 /// Describes the effect of replacing all settings of a namespace. The fixed ones must be equal.
 #[must_use]
 pub fn prepare_replacement(before: Namespace, after: Namespace) -> Prepared {
-    Prepared { effect: effect(&before, &after), warnings: warnings(&before, &after), before, after }
+    Prepared { effect: effect(&before, &after), warnings: warnings(&before, &after), before, after, detaches: false }
 }
 
 fn effect(before: &Namespace, after: &Namespace) -> String {
@@ -237,7 +244,11 @@ impl Prepared {
     /// # Errors
     /// No node answered, the node refused, or some members do not know of it in time: they learn of it later.
     pub async fn apply(self, mesh: &Mesh, dry_run: bool) -> Result<Changed, Error> {
-        let Self { before, after, effect, warnings } = self;
+        let Self { before, after, effect, warnings, detaches } = self;
+        if detaches && !dry_run {
+            namespaces::create(mesh, &after).await?;
+            return Ok(Changed { changed: true, dry_run, effect, warnings });
+        }
         let changed = if dry_run || before == after { false } else { change(mesh, before, &after).await? };
         Ok(Changed { changed, dry_run, effect, warnings })
     }

@@ -145,12 +145,16 @@ fn a_change_of_database_0_names_its_followers_and_a_restore_spares_them() {
     admin(&cache, "backup all").done();
     copy("all", &cache, &queues);
     redis(&queues, "", 2).ask_until("SET job waits", "OK");
+    redis(&queues, "", 3).ask_until("SET job waits", "OK");
+    let dry_run = || admin(&queues, "namespace set default --eviction on --dry-run").done().out;
+    assert!(dry_run().contains("can then be evicted in db2, db3, too"));
+    admin(&queues, "namespace set db3 --eviction volatile").done();
+    assert!(dry_run().contains("can then be evicted in db2, too"));
 
-    admin(&queues, "namespace set default --eviction on --dry-run").done().says(&["can then be evicted in db2"]);
     let changes = ["default: eviction changes from volatile to on", "db2 keeps its settings"];
     admin(&queues, "restore all --dry-run").done().says(&changes);
     admin(&queues, "restore all").done().says(&changes);
-    for (name, eviction) in [("default", "on"), ("db2", "volatile")] {
+    for (name, eviction) in [("default", "on"), ("db2", "volatile"), ("db3", "volatile")] {
         assert_eq!(admin(&queues, &format!("namespace show {name} -o json")).done().json()["eviction"], eviction);
     }
 }
