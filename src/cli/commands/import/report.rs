@@ -23,7 +23,6 @@ pub(super) struct Keys {
 /// The name of a key in a report.
 pub(super) fn printable(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
-        Ok("") => "\"\"".to_owned(),
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
         Ok(_) | Err(_) => key.escape_ascii().to_string(),
     }
