@@ -276,6 +276,7 @@ fn write_zeros_over_the_tables_list(dir: &Path) {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_damaged_store_is_set_aside_and_its_node_is_filled_by_its_peers() {
     let mut mesh = start();
     let mut ledger = Ledger::of("log");

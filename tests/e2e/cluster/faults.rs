@@ -92,6 +92,7 @@ fn sigterm_stops_a_node_cleanly_and_its_clients_go_elsewhere() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_bench_ends_with_the_reason_when_no_node_answers_any_more() {
     let mut mesh = Mesh::start(plan());
     let load = ["bench", "--verify", "--keys", "100000000", "--in-flight", "8"];

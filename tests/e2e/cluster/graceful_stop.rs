@@ -165,6 +165,7 @@ fn restart_in_turn(mesh: &mut Mesh, databases: usize, rollout_code: i32) {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn nodes_without_a_disk_restart_without_a_failed_command_and_join_by_themselves() {
     let mut mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], tables: IN_MEMORY, ..Plan::default() });
     let mut fast_cache = connect(port(&mesh.nodes[0]), 2);

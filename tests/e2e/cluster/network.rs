@@ -65,6 +65,7 @@ fn ends_well(mut mesh: Mesh, traffic: Traffic) -> History {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn when_two_packets_of_a_hundred_are_lost_everywhere_all_is_served() {
     on_a_network(|network| {
         let (mesh, traffic) = at_work(network, "lossy", 0x5eed_0101);

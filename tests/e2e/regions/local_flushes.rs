@@ -89,6 +89,7 @@ fn a_flush_between_the_two_halves_of_a_link_stays_local() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_member_that_has_missed_the_flush_holds_the_older_entries_back_until_it_returns() {
     let [eu, mut us] = regions::start([plan(1, 1), Plan { kept: true, ..plan(3, 1) }]);
     operate(&eu, "namespace create db1 --eviction none").done();

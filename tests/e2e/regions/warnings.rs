@@ -63,6 +63,7 @@ fn a_region_that_has_restarted_empty_says_so_until_it_has_all_entries() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_region_is_catching_up_for_as_long_as_the_full_sync_takes() {
     let [eu, mut us] = linked([plan(1, 2), Plan { kept: true, ..plan(1, 1) }]);
     let mut in_eu = db1(&eu, 0);

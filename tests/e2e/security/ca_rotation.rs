@@ -89,6 +89,7 @@ fn taken_up(mesh: &Mesh, times: usize) {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn an_authority_is_replaced_without_a_failed_call_and_the_mesh_goes_on_as_the_same() {
     let mut mesh = Mesh::planned(Plan { sets: vec!["node.warming_max=1s"], ..Plan::default() });
     // The first node has a disk that knows the cluster, the others know only what their certificates say.

@@ -68,6 +68,7 @@ fn write_until_damage(mesh: &Mesh) -> usize {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn without_its_tier_a_node_answers_errors_for_the_keys_that_do_not_fit() {
     let mut mesh = start(1);
     write(&mut orders(&mesh), 0..COUNT);
@@ -96,6 +97,7 @@ fn without_its_tier_a_node_answers_errors_for_the_keys_that_do_not_fit() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_single_node_keeps_the_other_values_of_a_damaged_store_and_reports_the_lost_ones() {
     let mut mesh = start(1);
     let count = write_until_damage(&mesh);
