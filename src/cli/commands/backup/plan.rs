@@ -42,7 +42,7 @@ pub(super) struct Plan {
     /// The databases that get another namespace.
     pub(super) databases: BTreeMap<u32, String>,
     /// Namespaces with entries that are not in the backup, and would follow the restored settings of database 0.
-    bystanders: Vec<NamespaceSettings>,
+    detached: Vec<NamespaceSettings>,
     /// The changes of tokens, and the nodes that store them and the databases. Only a whole mesh has these.
     mesh_changes: Option<(Survey, Vec<SettingsChange>)>,
 }
@@ -265,7 +265,7 @@ impl Plan {
             };
             plan.destinations.insert(position, destination);
         }
-        plan.bystanders = plan.find_bystanders(mesh, &all).await?;
+        plan.detached = plan.followers_to_detach(mesh, &all).await?;
         let wanted = Vec::from_iter(header.databases.iter().map(|name| adaptation.name(name).to_owned()));
         plan.databases = plan.remapped(&databases, &wanted);
         for (number, name) in plan.databases.iter().filter(|_| !replaces) {
@@ -284,7 +284,11 @@ impl Plan {
         Ok(plan)
     }
 
-    async fn find_bystanders(&self, mesh: &Mesh, all: &[NamespaceSettings]) -> Result<Vec<NamespaceSettings>, Failure> {
+    async fn followers_to_detach(
+        &self,
+        mesh: &Mesh,
+        all: &[NamespaceSettings],
+    ) -> Result<Vec<NamespaceSettings>, Failure> {
         let is_restored = |name: &str| self.destinations.values().any(|it| it.wanted.name == name);
         let mut found = Vec::new();
         for (existing, wanted) in self.changed_namespaces() {
@@ -309,7 +313,7 @@ impl Plan {
         let changed = self.changed_namespaces();
         let changed = changed.map(|(old, new)| settings::prepare_replacement(old.clone(), new.clone()).effect);
         let kept =
-            self.bystanders.iter().map(|it| format!("{} keeps its settings, and stops following database 0.", it.name));
+            self.detached.iter().map(|it| format!("{} keeps its settings, and stops following database 0.", it.name));
         changed.chain(kept).collect()
     }
 
@@ -338,8 +342,8 @@ impl Plan {
 
     /// Makes the changes that precede the entries. The readers of a namespace come before any token.
     pub(super) async fn begin(&self, mesh: &Mesh, output: Output) -> Result<(), Failure> {
-        for bystander in &self.bystanders {
-            create(mesh, bystander, output).await?;
+        for follower in &self.detached {
+            create(mesh, follower, output).await?;
         }
         let changes_any = self.destinations.values().any(|it| it.existing.as_ref() != Some(&it.interim));
         let reports = self.mesh_changes.iter().flat_map(|(survey, _)| &survey.present);
