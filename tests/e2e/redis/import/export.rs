@@ -137,3 +137,16 @@ fn an_export_of_a_full_cache_has_the_keys_that_only_one_owner_has_kept() {
     let keys: usize = Client::connect(server.port).ask("DBSIZE")[1..].parse().unwrap();
     assert!((500..3_000).contains(&keys), "{keys} keys");
 }
+
+#[test]
+fn an_export_names_a_database_that_redis_lacks_and_writes_nothing() {
+    let mesh = finalized();
+    let Some(server) = Redis::start("export", mesh.home(), &["--databases", "2"]) else { return };
+    let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
+    run(&mut ours, &["SET first 1", "SELECT 3", "SET other 1"]);
+    let (mut redis, url) = (Client::connect(server.port), url(&server));
+    mesh.cli(&["export", &url]).ended(1).says(&["database 3", "`databases`", "/NUMBER"]);
+    assert_eq!(redis.ask("DBSIZE"), ":0");
+    mesh.cli(&["export", &format!("{url}/0")]).done();
+    assert_eq!(redis.ask("KEYS *"), "[first]");
+}
