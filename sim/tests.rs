@@ -115,6 +115,16 @@ fn links_to_a_dead_process_break_no_assumption_of_the_checkers() {
 }
 
 #[test]
+fn a_wrong_clock_that_restarts_alone_sets_the_mesh_time() {
+    assert_eq!(run(&Plan::of_seed(0x5b47_6223_b3c9_1af9, None), &Recording::default()).findings, []);
+}
+
+#[test]
+fn a_write_before_its_owners_know_of_a_link_may_expire_unsent() {
+    assert_eq!(run(&Plan::of_seed(0xb0bc, Some(Mix::F25)), &Recording::default()).findings, []);
+}
+
+#[test]
 fn a_loaded_value_keeps_its_place_in_the_ring_when_its_hold_changes() {
     assert_eq!(run(&Plan::without_volatile(0x84034, None), &Recording::default()).findings, []);
 }

@@ -3,7 +3,8 @@
 //!
 //! - All live owners that hold an entry hold the same version, unless it is too new or too close to expiry for a repair
 //!   (known issues: "The faults and invariants").
-//! - In a namespace without eviction, all owners hold the entry.
+//! - In a namespace without eviction, all owners hold the entry. At the end of a run they also hold an evictable entry,
+//!   unless the owner that lacks it has evicted entries of that namespace.
 //! - A ghost with a lower version than the other owners' entry counts as an outdated replica, unless the watermark of
 //!   its owner covers that entry. Reads get the watermark then.
 //! - Once the owners agree, the live shards send no more repairs.
@@ -24,15 +25,28 @@ pub struct OwnerCopy {
     pub node: NodeId,
     /// The owner has rejected a write for lack of memory since it started.
     pub full: bool,
+    /// The namespaces of which its shard has evicted entries.
+    pub evicted: Vec<NamespaceId>,
     /// Its entries and ghosts.
     pub held: Vec<KeyVersion>,
 }
 
-/// Compares the replicas of one tree, and describes the first difference.
+/// Compares the replicas of one tree, and describes the first difference. Evictable entries, and trees with a full
+/// owner, are left to `judge_finally`.
 pub fn judge(copies: &[OwnerCopy]) -> Option<String> {
     if copies.iter().any(|copy| copy.full) {
         return None;
     }
+    compare(&copies.iter().collect::<Vec<_>>(), |_, entry| entry.evictable)
+}
+
+/// As `judge`, at the end of a run. It leaves out only the full owners themselves.
+pub fn judge_finally(copies: &[OwnerCopy]) -> Option<String> {
+    let with_room: Vec<&OwnerCopy> = copies.iter().filter(|copy| !copy.full).collect();
+    compare(&with_room, |copy, entry| entry.evictable && copy.evicted.contains(&entry.namespace))
+}
+
+fn compare(copies: &[&OwnerCopy], may_lack: fn(&OwnerCopy, &KeyVersion) -> bool) -> Option<String> {
     let mut keys: BTreeMap<(NamespaceId, KeyHash), Vec<(NodeId, KeyVersion)>> = BTreeMap::new();
     for copy in copies {
         for held in &copy.held {
@@ -55,8 +69,8 @@ pub fn judge(copies: &[OwnerCopy]) -> Option<String> {
                 older.version, newest.version
             ));
         }
-        let without = copies.iter().find(|copy| holders.iter().all(|(node, _)| *node != copy.node));
-        if let Some(without) = without.filter(|_| !newest.evictable) {
+        let mut without = copies.iter().filter(|copy| holders.iter().all(|(node, _)| *node != copy.node));
+        if let Some(without) = without.find(|copy| !may_lack(copy, newest)) {
             return Some(format!(
                 "{namespace:?}/{hash:?}: {} holds nothing, and {giver} {}",
                 without.node, newest.version
@@ -72,7 +86,7 @@ mod tests {
     use crate::checkers::sample::held;
 
     fn copy(node: u128, held: Vec<KeyVersion>) -> OwnerCopy {
-        OwnerCopy { node: NodeId(node), full: false, held }
+        OwnerCopy { node: NodeId(node), full: false, evicted: Vec::new(), held }
     }
 
     #[test]
@@ -102,5 +116,16 @@ mod tests {
         let full = OwnerCopy { full: true, ..copy(2, vec![]) };
         assert_eq!(judge(&[copy(1, vec![held(5)]), full]), None);
         assert_eq!(judge(&[]), None);
+    }
+
+    #[test]
+    fn in_the_end_only_an_owner_that_has_evicted_may_lack_an_entry() {
+        let holder = copy(1, vec![KeyVersion { evictable: true, ..held(5) }]);
+        let with = |evicted| judge_finally(&[holder.clone(), OwnerCopy { evicted, ..copy(2, vec![]) }]);
+        assert!(with(vec![]).is_some() && with(vec![NamespaceId(2)]).is_some());
+        assert_eq!(with(vec![held(5).namespace]), None);
+        let full = OwnerCopy { full: true, ..copy(3, vec![]) };
+        assert_eq!(judge_finally(&[holder.clone(), full.clone()]), None);
+        assert!(judge_finally(&[holder, copy(2, vec![held(4)]), full]).is_some(), "the two others have room");
     }
 }

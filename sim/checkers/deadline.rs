@@ -23,6 +23,7 @@ pub fn check(history: &History) -> Verdict {
                 continue;
             }
             Event::Fault { t, .. }
+            | Event::Fact { t, .. }
             | Event::Founded { t }
             | Event::Flush { t, .. }
             | Event::Created { t, .. }

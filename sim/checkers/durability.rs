@@ -3,16 +3,17 @@
 //! - `check` (S3): every value read is intact. It was written to that key by an operation that had begun and was not
 //!   rejected. No fault suspends this.
 //! - `check_last_writer` (S2): a write that begins after another was acknowledged has the larger version, whatever the
-//!   clocks show. This needs W > N/2, so that their owners overlap. Sloppy writes are judged only without fallback
-//!   nodes and memory loss (guarantees: "sloppy quorum"). Superseded and flushed writes are left out (guarantees:
+//!   clocks show. This needs W > N/2, so that their owners overlap. A sloppy write counts unless a fault has
+//!   weakened its quorum (guarantees: "sloppy quorum"). Superseded and flushed writes are left out (guarantees:
 //!   "flush").
 //! - `check_survival` (S4): S1 with fewer exemptions. With `ack = log` a process crash loses nothing, and with `fsync`
 //!   a power loss does not either. A cloned identity is exempt, and so is the simultaneous loss of as many disks as
 //!   acknowledged the write (guarantees: "copied node"; guarantees: "lost copies"). A disk is lost if it is wiped,
 //!   rolled back or damaged, or for `log` loses power.
 
-use super::exemptions::{FlushExemptions, LossExemptions};
+use super::exemptions::{Evidence, FlushExemptions, LossExemptions, may_miss_quorums};
 use super::{Finding, Invariant, Verdict, quorum};
+use crate::record::facts::Condition;
 use crate::record::history::{History, Op};
 use meshwork_core::{namespace::Ack, value::Version};
 use std::collections::BTreeMap;
@@ -57,18 +58,18 @@ type AckedWrite<'a> = (&'a Op<'a>, u64, Version);
 /// Judges every pair of acknowledged writes by their order.
 pub fn check_last_writer(history: &History) -> Verdict {
     let ops = history.ops();
-    let assumptions = history.assumptions();
+    let evidence = &Evidence::of(&history.events);
     let mut keys: BTreeMap<(&str, &str), Vec<AckedWrite<'_>>> = BTreeMap::new();
     for op in ops.iter().filter(|op| op.writes()) {
         let (Some(end), Some(space)) = (op.ok(), history.space(&op.invoke.ns)) else { continue };
         let Some(version) = end.version else { continue };
-        let strong = op.invoke.strict
-            || (assumptions.memories && end.fallbacks == 0 && !end.has("sloppy") && !end.has("warming"));
+        let strong = !may_miss_quorums(evidence, op, &Condition::WITHOUT_DATA);
         if strong && !end.has("superseded") && u16::from(op.invoke.w) * 2 > u16::from(space.n) {
             keys.entry((&op.invoke.ns, &op.invoke.key)).or_default().push((op, end.t, version));
         }
     }
-    let (foundings, losses, flushes) = (history.foundings(), LossExemptions::of(history), FlushExemptions::of(history));
+    let (foundings, flushes) = (history.foundings(), FlushExemptions::of(history));
+    let losses = LossExemptions::of(evidence, Ack::Mem);
     let spanned = |from: u64, to: u64| foundings.iter().any(|at| (from..=to).contains(at));
     let mut judged = 0;
     for ((ns, key), writes) in keys {
@@ -117,20 +118,17 @@ pub fn check_last_writer(history: &History) -> Verdict {
     }
 }
 
-/// Judges strict reads of namespaces that ask for a log.
+/// Judges the reads of namespaces that ask for a log.
 pub fn check_survival(history: &History) -> Verdict {
-    let (log, fsync) = (LossExemptions::of_disks(history, true), LossExemptions::of_disks(history, false));
-    quorum::judge(history, Invariant::S4, |space| match space.ack {
-        Ack::Mem => None,
-        Ack::Log => Some(&log),
-        Ack::Fsync => Some(&fsync),
-    })
+    quorum::judge(history, Invariant::S4, |space| Some(space.ack).filter(|ack| ack.is_durable()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::checkers::sample::{absent, fail, flush, found, history, maybe, ok, read, write};
+    use crate::checkers::sample::{began, flagged, placed, sloppy};
+    use crate::record::facts::Fact;
     use crate::record::history::Event;
 
     #[test]
@@ -158,11 +156,9 @@ mod tests {
         assert!(matches!(check_last_writer(&bad), Verdict::Invalid(Finding { invariant: Invariant::S2, .. })));
     }
 
-    fn durable(ack: Ack, mut events: Vec<Event>, faults: &[&str]) -> Verdict {
-        let at = events.len();
-        events.extend(faults.iter().map(|what| Event::Fault { t: 6_000, what: (*what).to_owned() }));
+    fn durable(ack: Ack, mut events: Vec<Event>, faults: &[Fact]) -> Verdict {
+        events.extend(faults.iter().zip(6_000..).map(|(fact, t)| Event::Fact { t, fact: fact.clone() }));
         events.extend([read(3, 10, "k"), absent(3, 12)]);
-        assert!(at > 0);
         let mut history = history(events);
         history.header.spaces.iter_mut().for_each(|space| space.ack = ack);
         check_survival(&history)
@@ -171,21 +167,21 @@ mod tests {
     #[test]
     fn an_acknowledgement_outlives_every_process_but_not_as_many_disks_as_gave_it() {
         let written = || vec![write(1, 0, "k"), ok(1, 5, 1)];
-        let restarts =
-            ["start of p5 on machine 0 as a", "start of p6 on machine 1 as b", "start of p7 on machine 2 as c"];
+        let lost = |condition, machines: &[u16]| machines.iter().map(|it| Fact::began(condition, *it)).collect();
+        let restarts: Vec<Fact> = lost(Condition::MemoryLost, &[0, 1, 2]);
         assert!(matches!(
             durable(Ack::Log, written(), &restarts),
             Verdict::Invalid(Finding { invariant: Invariant::S4, .. })
         ));
         assert!(matches!(durable(Ack::Mem, written(), &restarts), Verdict::Unknown(_)));
-        let one = ["disk of machine 0 is lost", restarts[0], restarts[1], restarts[2]];
+        let one = [lost(Condition::DiskLost, &[0]), restarts.clone()].concat();
         assert!(matches!(durable(Ack::Log, written(), &one), Verdict::Invalid(_)));
-        let two = ["disk of machine 0 is lost", "disk of machine 1 is lost", restarts[0], restarts[1]];
+        let two = lost(Condition::DiskLost, &[0, 1]);
         assert!(matches!(durable(Ack::Log, written(), &two), Verdict::Unknown(_)));
-        let power = ["power of machine 0 is lost", "power of machine 1 is lost", restarts[0], restarts[1]];
+        let power = lost(Condition::PowerLost, &[0, 1]);
         assert!(matches!(durable(Ack::Log, written(), &power), Verdict::Unknown(_)));
         assert!(matches!(durable(Ack::Fsync, written(), &power), Verdict::Invalid(_)), "it was synced");
-        let compared = ["disk of machine 0 is lost", restarts[0], "ready is p5", "disk of machine 1 is lost"];
+        let compared = [two[0].clone(), Fact::Ready { machine: 0 }, two[1].clone()];
         assert!(matches!(durable(Ack::Log, written(), &compared), Verdict::Invalid(_)), "one after the other");
         assert!(matches!(check_survival(&history(vec![])), Verdict::Unknown(_)));
     }
@@ -210,5 +206,18 @@ mod tests {
         let concurrent = history(vec![write(1, 0, "k"), write(2, 1, "k"), ok(1, 5, 9), ok(2, 9, 7)]);
         assert!(matches!(check_last_writer(&concurrent), Verdict::Unknown(_)));
         assert!(matches!(check_last_writer(&history(vec![])), Verdict::Unknown(_)));
+    }
+
+    #[test]
+    fn one_crash_leaves_sloppy_writes_in_their_order() {
+        let with = |machine, reply: Event| {
+            let first = [placed("k"), began(0, Condition::Down, machine), sloppy(write(1, 0, "k")), ok(1, 5, 9)];
+            let mut history = history([&first[..], &[sloppy(write(2, 6, "k")), reply]].concat());
+            history.header.memories = false;
+            check_last_writer(&history)
+        };
+        assert!(matches!(with(1, ok(2, 9, 7)), Verdict::Invalid(Finding { invariant: Invariant::S2, .. })));
+        assert!(matches!(with(4, flagged(ok(2, 9, 7))), Verdict::Invalid(_)), "that machine holds other keys");
+        assert!(matches!(with(1, flagged(ok(2, 9, 7))), Verdict::Unknown(_)));
     }
 }

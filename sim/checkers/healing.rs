@@ -84,9 +84,11 @@ pub fn judge_step(view: &View, shrinks: bool, may_serve: impl Fn(NodeId) -> bool
             return Some(format!("only {up} of {} members are up", members.len()));
         }
     }
-    // A replaced member does not vote together with the nodes that only the newer layout has.
-    let voters =
-        [members_of(ring), view.members.iter().map(|it| it.node).filter(|it| !view.replaced.contains(it)).collect()];
+    // A replaced member does not vote together with the nodes that only the newer layout has. But the members of each
+    // layout vote together, also if this node knows that one of them is replaced.
+    let unreplaced = view.members.iter().map(|it| it.node).filter(|it| !view.replaced.contains(it)).collect();
+    let layouts = view.ring.iter().chain(&view.other_layout).map(|ring| members_of(ring));
+    let voters: Vec<Vec<NodeId>> = layouts.chain([unreplaced]).collect();
     if shrinks && up < usize::from(ring.n()) {
         return Some(format!("{up} nodes remain for {} copies", ring.n()));
     }
@@ -126,5 +128,34 @@ mod tests {
         let loss = Event::Phase { t: 20_000, name: AFTER_LOSS.to_owned() };
         assert!(matches!(judge(vec![loss], absent(9, 61)), Verdict::Unknown(_)));
         assert!(matches!(check(&history(vec![])), Verdict::Unknown(_)));
+    }
+
+    /// The verdict on a step of node 1, in a transition between two layouts with N = 3 and W = 2.
+    fn step(layouts: [&[u128]; 2], down: &[u128], replaced: &[u128]) -> Option<String> {
+        use meshwork_core::ring::{Layout, LayoutMember};
+        use meshwork_core::{namespace::NamespaceTable, view::MemberView};
+        use std::{collections::BTreeSet, sync::Arc};
+        let nodes = Vec::from_iter(layouts.concat().into_iter().map(NodeId).collect::<BTreeSet<_>>());
+        let member =
+            |id: &u128| LayoutMember { node: NodeId(*id), token_id: NodeId(*id), zone: "z".into(), weight: 100 };
+        let [ring, other_layout] = [0, 1].map(|at| {
+            let members = layouts[at].iter().map(member).collect();
+            Some(Arc::new(Ring::derive_among(&Layout { epoch: at as u64 + 1, n: 3, partitions: 1, members }, &nodes)))
+        });
+        let members = nodes.iter().map(|&node| {
+            let up = !down.contains(&node.0);
+            MemberView { node, shards: 1, up, passed_over: false, near: false, features: Default::default() }
+        });
+        let (members, replaced) = (members.collect(), replaced.iter().copied().map(NodeId).collect());
+        let empty = View::empty(NodeId(1), Arc::new(NamespaceTable::with_default(3)));
+        judge_step(&View { ring, other_layout, members, replaced, ..empty }, false, |_| true)
+    }
+
+    #[test]
+    fn a_step_needs_a_majority_of_each_layout_and_leaves_no_quorum_in_either() {
+        assert_eq!(step([&[1, 2, 3], &[1, 2, 4]], &[3, 4], &[3]), None, "a member and its replacement");
+        assert!(step([&[1, 2, 3], &[1, 2, 4]], &[3, 4], &[]).is_some(), "they vote together");
+        assert!(step([&[1, 2, 3], &[1, 4, 5, 6, 7]], &[2, 3], &[]).unwrap().contains("only 1 of 3"));
+        assert!(step([&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 6]], &[4, 6], &[6]).is_some(), "4 and 6 share a layout");
     }
 }

@@ -18,7 +18,7 @@ pub mod bounds;
 pub mod convergence;
 pub mod deadline;
 pub mod durability;
-mod exemptions;
+pub mod exemptions;
 pub mod expiry;
 pub mod flushes;
 pub mod healing;

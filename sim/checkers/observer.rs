@@ -21,7 +21,6 @@ use super::sync_state::{SyncState, Tree};
 use super::tier::Tiers;
 use super::votes::EarlyReply;
 use super::votes::{is_vote, judge, misses_newer_quorum};
-use super::writable::REPLICA_OUT_OF_MEMORY;
 use super::{Finding, Invariant};
 use crate::scenario::Site;
 use crate::scenario::assumptions::Assumptions;
@@ -269,6 +268,13 @@ impl Observer {
         }
     }
 
+    /// Whether all shards of a process that know a namespace also know its links to other regions.
+    pub fn has_links(&self, process: u32, namespace: NamespaceId) -> bool {
+        let shards = self.observed.iter().filter(|(site, _)| site.process == process);
+        let mut rules = shards.map(|(_, observed)| observed.view.as_ref()?.namespaces.get(namespace));
+        rules.all(|rules| rules.is_none_or(|rules| !rules.regions().is_empty()))
+    }
+
     /// A client disconnected, so its open requests need no reply.
     pub fn on_caller_lost(&mut self, site: Site, link: u64) {
         if let Some(observed) = self.observed.get_mut(&site) {
@@ -492,7 +498,7 @@ impl Observer {
             PeerMessage::StreamChunk { last: Some(_), .. } => self.probe("partition moved in more than one part"),
             PeerMessage::StreamRefused { .. } => self.probe("part of a partition refused"),
             PeerMessage::Replicated { outcome: Replicated::Refused(Refusal::OutOfMemory), .. } => {
-                self.probe(REPLICA_OUT_OF_MEMORY);
+                self.probe("a replica had no memory for a write");
             }
             PeerMessage::StreamChunk { .. }
             | PeerMessage::Decided { .. }

@@ -1,5 +1,6 @@
 //! Builders of small histories for the checkers' own tests.
 
+use crate::record::facts::{Condition, Fact};
 use crate::record::history::{Complete, Event, HISTORY_VERSION, Header, History, Invoke, SpaceRules};
 use crate::time::EPOCH_MS;
 use meshwork_core::{
@@ -115,4 +116,31 @@ pub fn flush(t: u64, mark: u64) -> Event {
 /// The outcome is unknown.
 pub fn maybe(op: u64, t: u64) -> Event {
     Event::Maybe(Complete { t: t * 1_000, op, status: "unknown".to_owned(), ..Complete::default() })
+}
+
+/// A fact at `t` ms.
+pub fn fact(t: u64, fact: Fact) -> Event {
+    Event::Fact { t: t * 1_000, fact }
+}
+
+/// A condition of a machine begins at `t` ms.
+pub fn began(t: u64, condition: Condition, machine: u16) -> Event {
+    fact(t, Fact::began(condition, machine))
+}
+
+/// The machines 0 to 2 hold the key.
+pub fn placed(key: &str) -> Event {
+    fact(0, Fact::Placed { ns: "a".to_owned(), key: key.to_owned(), machines: vec![0, 1, 2] })
+}
+
+/// The same request in sloppy mode.
+pub fn sloppy(request: Event) -> Event {
+    let Event::Invoke(invoke) = request else { unreachable!("only a request has a mode") };
+    Event::Invoke(Invoke { strict: false, ..invoke })
+}
+
+/// The same reply with the flag `sloppy`.
+pub fn flagged(reply: Event) -> Event {
+    let Event::Ok(complete) = reply else { unreachable!("only a success has flags") };
+    Event::Ok(Complete { flags: vec!["sloppy".to_owned()], ..complete })
 }

@@ -62,7 +62,10 @@ impl SyncState {
     pub(super) fn on_syncing(&mut self, view: Option<&View>, trees: BTreeSet<Tree>) {
         let before = std::mem::replace(&mut self.syncing, trees);
         if let Some(view) = view {
-            let owned = |tree: &Tree| view.oldest().is_some_and(|ring| ring.is_owner(tree.1, view.me));
+            let owns = |ring: &Ring, (copies, partition): Tree| {
+                ring.owners(partition).iter().take(copies.into()).any(|owner| ring.node(*owner) == view.me)
+            };
+            let owned = |tree: &Tree| view.oldest().is_some_and(|ring| owns(ring, *tree));
             let is_kept = |tree: &Tree| self.has_lost_nothing && view.kept && owned(tree);
             let heard = |tree: &Tree| has_heard(view, *tree, &self.heard) || is_kept(tree);
             self.proven.extend(before.difference(&self.syncing).copied().filter(heard));
@@ -175,5 +178,20 @@ mod tests {
         standing.on_syncing(Some(&new), [TREE].into());
         standing.on_syncing(Some(&new), BTreeSet::new());
         assert_eq!(standing.own_state(TREE, &new), ReplicaState::Syncing, "once it warms again, it must hear again");
+    }
+
+    #[test]
+    fn a_restart_without_a_loss_proves_only_the_copies_that_the_node_had() {
+        let ring = view(1, &[1, 2, 3], ReplicaState::Syncing).ring.unwrap();
+        let me = ring.node(ring.owners(TREE.1)[2]);
+        let view = View { me, kept: true, ..view(1, &[1, 2, 3], ReplicaState::Syncing) };
+        let state = |has_lost_nothing, tree| {
+            let mut standing = SyncState { has_lost_nothing, ..SyncState::default() };
+            standing.on_syncing(Some(&view), [tree].into());
+            standing.on_syncing(Some(&view), BTreeSet::new());
+            standing.own_state(tree, &view)
+        };
+        assert_eq!((state(true, TREE), state(false, TREE)), (ReplicaState::Ready, ReplicaState::Syncing));
+        assert_eq!(state(true, (2, TREE.1)), ReplicaState::Syncing, "the third owner has no tree of two copies");
     }
 }

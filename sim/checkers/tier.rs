@@ -9,7 +9,6 @@
 //! - S14: the stubs of an earlier process count only in answer to a peer. Histories cannot show that, because they
 //!   excuse a key whose owners all lost their memory (guarantees: "lost copies").
 
-use super::exemptions::LossExemptions;
 use super::{Invariant, Verdict, quorum};
 use crate::record::history::History;
 use crate::record::trace::Trace;
@@ -243,8 +242,7 @@ pub fn check_reads(history: &History) -> Verdict {
     let mut history = history.clone();
     history.header.spaces.retain(|space| space.eviction);
     history.header.spaces.iter_mut().for_each(|space| space.eviction = false);
-    let losses = LossExemptions::of(&history);
-    quorum::judge(&history, Invariant::S31, |_| Some(&losses))
+    quorum::judge(&history, Invariant::S31, |_| Some(meshwork_core::namespace::Ack::Mem))
 }
 
 /// Describes the first ghost of one of these keys. An entry with an expiry may leave a ghost when it ends. That

@@ -96,8 +96,12 @@ mod tests {
     }
 
     fn tree(held: [&[KeyVersion]; 2]) -> Vec<Vec<OwnerCopy>> {
-        let copy =
-            |(node, held): (u128, &[KeyVersion])| OwnerCopy { node: NodeId(node), full: false, held: held.to_vec() };
+        let copy = |(node, held): (u128, &[KeyVersion])| OwnerCopy {
+            node: NodeId(node),
+            full: false,
+            evicted: Vec::new(),
+            held: held.to_vec(),
+        };
         vec![(1..).zip(held).map(copy).collect()]
     }
 

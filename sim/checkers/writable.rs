@@ -5,43 +5,38 @@
 //! not be rejected for lack of nodes.
 //!
 //! Seconds after a node's death, a request may still be forwarded to it (guarantees: "first seconds of a fault"). In
-//! the phase `write` all nodes know the dead ones, so a write must not end as unavailable with an unknown outcome
-//! either. The exception is a replica that is out of memory, which the coordinator reports in the same way (guarantees:
-//! "full owner"). Other unknown outcomes, and the rejections in `OTHER_REASONS`, are no violation (known issues: "A
-//! command answers `-UNKNOWN`"; guarantees: "overload").
+//! the phase `write` all nodes know the dead ones. There every failure and every timeout counts, unless a fact about
+//! the machines of that key explains it.
 
+use super::exemptions::Evidence;
 use super::{Finding, Invariant, Verdict};
-use crate::record::history::{End, Event, History};
+use crate::record::facts::Condition;
+use crate::record::history::{Complete, End, Event, History, Op};
 
-/// Rejections that have other causes than missing nodes.
+/// Rejections that have other causes than missing nodes (guarantees: "overload").
 const OTHER_REASONS: [&str; 7] =
     ["out of memory", "too large", "conflict", "not found", "overloaded", "no such namespace", "not owner"];
-
-/// Too few nodes took the write; it may still be applied on them.
-const UNAVAILABLE: &str = "unavailable";
-/// The fault event that records a replica's rejection for lack of memory.
-pub const REPLICA_OUT_OF_MEMORY: &str = "a replica had no memory for a write";
 
 /// The phase in which all nodes know which nodes are dead.
 pub const SETTLED: &str = "write";
 
 /// Judges every write that must be served.
 pub fn check(history: &History) -> Verdict {
-    let mut judged = 0;
-    let starved =
-        history.events.iter().any(|event| matches!(event, Event::Fault { what, .. } if what == REPLICA_OUT_OF_MEMORY));
+    let (evidence, mut judged) = (Evidence::of(&history.events), 0);
     let began = |event: &Event| {
         if let Event::Phase { t, name } = event { (name == SETTLED).then_some(*t) } else { None }
     };
     let settled = history.events.iter().filter_map(began).min().unwrap_or(u64::MAX);
     for op in history.ops().iter().filter(|op| op.writes() && op.invoke.must) {
+        let is_settled = op.invoke.t >= settled;
         match op.end {
-            Some(End::Fail(end)) if OTHER_REASONS.contains(&end.status.as_str()) => {}
-            Some(End::Maybe(end)) if starved || op.invoke.t < settled || end.status != UNAVAILABLE => {}
+            Some(End::Fail(end)) if !is_settled && OTHER_REASONS.contains(&end.status.as_str()) => {}
+            Some(End::Maybe(_)) if !is_settled => {}
+            Some(End::Fail(end) | End::Maybe(end)) if is_settled && is_explained(history, &evidence, op, end) => {}
             Some(End::Fail(end) | End::Maybe(end)) => {
                 let mode = if op.invoke.strict { "strict" } else { "sloppy" };
                 let what = format!(
-                    "{mode} {} op {} of {}/{} with W={} was refused by n{}: {}, though enough nodes live",
+                    "{mode} {} op {} of {}/{} with W={} failed at n{}: {}, though enough nodes live",
                     op.invoke.f, op.invoke.op, op.invoke.ns, op.invoke.key, op.invoke.w, op.invoke.node, end.status
                 );
                 let ops = vec![op.invoke.op];
@@ -54,11 +49,28 @@ pub fn check(history: &History) -> Verdict {
     if judged == 0 { Verdict::Unknown("no write that had to be served") } else { Verdict::Valid }
 }
 
+/// Whether a fact explains the status of a failed write (guarantees: "full owner"; guarantees: "overload"; known
+/// issues: "A command answers `-UNKNOWN`").
+fn is_explained(history: &History, evidence: &Evidence<'_>, op: &Op<'_>, end: &Complete) -> bool {
+    let has = |conditions: &[Condition]| evidence.has(&evidence.involved(op), conditions, (op.invoke.t, end.t));
+    match end.status.as_str() {
+        "out of memory" | "overloaded" => has(&[Condition::Full]),
+        // The coordinator reports a full replica in this way.
+        "unavailable" => !op.refused() && has(&[Condition::Full]),
+        "unknown" | "timeout" | "no answer" => !op.refused() && has(&[Condition::Full, Condition::Noise]),
+        "not owner" => has(&[Condition::Transition]),
+        "no such namespace" => history.events.iter().any(|event| match event {
+            Event::Flush { ns, .. } => *ns == op.invoke.ns,
+            event => matches!(event, Event::Founded { .. }),
+        }),
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::sample::{fail, history, maybe, ok, write};
-    use crate::record::history::Complete;
+    use crate::checkers::sample::{began, fail, history, maybe, ok, placed, write};
 
     fn must(op: u64, t: u64) -> Event {
         let Event::Invoke(invoke) = write(op, t, "k") else { unreachable!("write makes Invoke") };
@@ -75,14 +87,27 @@ mod tests {
     #[test]
     fn a_write_that_too_few_took_while_enough_nodes_live_is_refused() {
         let partly = Event::Maybe(Complete { t: 9, op: 2, status: "unavailable".to_owned(), ..Complete::default() });
-        let full = Event::Fault { t: 1, what: REPLICA_OUT_OF_MEMORY.to_owned() };
-        assert_eq!(check(&history(vec![must(1, 0), ok(1, 5, 1), full, must(2, 6), partly.clone()])), Verdict::Valid);
         let early = history(vec![must(1, 0), ok(1, 5, 1), must(2, 6), partly.clone()]);
         assert_eq!(check(&early), Verdict::Valid, "not everybody knows who is gone");
         let settled = Event::Phase { t: 0, name: SETTLED.to_owned() };
         let bad = history(vec![settled, must(1, 0), ok(1, 5, 1), must(2, 6), partly]);
         let Verdict::Invalid(finding) = check(&bad) else { panic!("accepted") };
         assert_eq!((finding.invariant, finding.ops), (Invariant::L8, vec![2]));
+    }
+
+    #[test]
+    fn a_timeout_or_a_full_memory_needs_a_fact_about_the_key() {
+        let with = |status: &str, facts: &[Event]| {
+            let settled = Event::Phase { t: 0, name: SETTLED.to_owned() };
+            let end = Complete { t: 9_000, op: 2, status: status.to_owned(), ..Complete::default() };
+            let end = if status == "out of memory" { Event::Fail(end) } else { Event::Maybe(end) };
+            check(&history([facts, &[placed("k"), settled, must(1, 0), ok(1, 5, 1), must(2, 6), end]].concat()))
+        };
+        for status in ["unknown", "no answer", "unavailable", "out of memory"] {
+            assert!(matches!(with(status, &[]), Verdict::Invalid(_)), "{status}");
+            assert!(matches!(with(status, &[began(0, Condition::Full, 4)]), Verdict::Invalid(_)), "{status}");
+            assert_eq!(with(status, &[began(0, Condition::Full, 1)]), Verdict::Valid, "{status}");
+        }
     }
 
     #[test]

@@ -79,7 +79,7 @@ fn steps(outcome: &RunOutcome, finding: &Finding) -> String {
         Event::Fault { t, what } => what.strip_prefix("begin ").map(|what| (*t, what.to_owned())),
         Event::Founded { t } => Some((*t, "founded anew".to_owned())),
         // The fault that caused it is already listed.
-        Event::Flush { .. } | Event::Created { .. } => None,
+        Event::Flush { .. } | Event::Created { .. } | Event::Fact { .. } => None,
         Event::Invoke(_) | Event::Ok(_) | Event::Fail(_) | Event::Maybe(_) | Event::Phase { .. } => None,
     };
     let all: Vec<(u64, String)> = events.iter().filter_map(step).collect();

@@ -5,7 +5,7 @@
 //! Every written value is unique and identifies its operation: `arg` of a write, `value` of a read. A request ends as
 //! `ok`, `fail` (certainly not applied) or `maybe` (applied at any later time, or never).
 
-use crate::scenario::assumptions::Assumptions;
+use crate::record::facts::Fact;
 use meshwork_core::{
     id::ActorId,
     namespace::Ack,
@@ -15,7 +15,7 @@ use meshwork_core::{
 use serde::{Deserialize, Serialize};
 
 /// The version of the lines below.
-pub const HISTORY_VERSION: u32 = 1;
+pub const HISTORY_VERSION: u32 = 2;
 
 /// The first line.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -74,8 +74,15 @@ pub enum Event {
     Fault {
         /// Microseconds.
         t: u64,
-        /// Its description.
+        /// Its description, for people. No checker reads it.
         what: String,
+    },
+    /// The recorder did or saw something.
+    Fact {
+        /// Microseconds.
+        t: u64,
+        /// The fact.
+        fact: Fact,
     },
     /// The mesh bootstrapped a second time, because all nodes that met had lost the old layout. Earlier acknowledged
     /// writes may be gone, in strict mode too (ring/README.md, "Layouts").
@@ -117,7 +124,7 @@ impl Event {
             Self::Invoke(invoke) => invoke.t,
             Self::Ok(complete) | Self::Fail(complete) | Self::Maybe(complete) => complete.t,
             Self::Fault { t, .. } | Self::Founded { t } | Self::Phase { t, .. } => *t,
-            Self::Flush { t, .. } | Self::Created { t, .. } => *t,
+            Self::Flush { t, .. } | Self::Created { t, .. } | Self::Fact { t, .. } => *t,
         }
     }
 }
@@ -402,17 +409,6 @@ impl<'a> Op<'a> {
 }
 
 impl History {
-    /// The assumptions that hold for this history.
-    pub fn assumptions(&self) -> Assumptions {
-        Assumptions {
-            clocks: self.header.clocks,
-            memories: self.header.memories,
-            identities: self.header.identities,
-            // Only the checkers of a running simulation use this.
-            rising: true,
-        }
-    }
-
     /// The rules of the namespace called `name`.
     pub fn space(&self, name: &str) -> Option<&SpaceRules> {
         self.header.spaces.iter().find(|space| space.name == name)
@@ -433,7 +429,7 @@ impl History {
                 Event::Fail(complete) => (End::Fail(complete), complete),
                 Event::Maybe(complete) => (End::Maybe(complete), complete),
                 Event::Fault { .. } | Event::Founded { .. } | Event::Phase { .. } => continue,
-                Event::Flush { .. } | Event::Created { .. } => continue,
+                Event::Flush { .. } | Event::Created { .. } | Event::Fact { .. } => continue,
             };
             if let Some(at) = indexes.get(&complete.op) {
                 ops[*at].end = Some(end);
@@ -484,6 +480,7 @@ mod tests {
         let mut sample = history(vec![write(1, 0, "k"), ok(1, 5, 7), read(2, 6, "k"), ok(2, 9, 7)]);
         sample.events.push(Event::Fault { t: 9, what: "cut 0 1".to_owned() });
         sample.events.extend([flush(10, 8), Event::Created { t: 11, ns: "a".to_owned() }]);
+        sample.events.push(Event::Fact { t: 12, fact: Fact::Ready { machine: 1 } });
         assert_eq!(History::from_jsonl(&sample.to_jsonl()), Ok(sample));
     }
 

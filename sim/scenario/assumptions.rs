@@ -12,8 +12,7 @@ pub struct Assumptions {
     /// The mesh time is within the skew bound of true time, so TTLs and clocks are judged against true time
     /// (guarantees: "wrong clocks").
     pub clocks: bool,
-    /// No node loses memory: sloppy writes without fallback nodes are judged like strict ones (guarantees: "sloppy
-    /// quorum").
+    /// No node loses memory.
     pub memories: bool,
     /// No node identity runs in two processes at once (guarantees: "copied node").
     pub identities: bool,
@@ -42,12 +41,28 @@ fn forgets_the_time(faults: &[Fault]) -> bool {
 }
 
 /// Whether all nodes agree on the time, right or wrong. Fewer than half of the machines may have a wrong clock. None of
-/// those may restart while it cannot learn the time from another node.
+/// those may restart while it cannot learn the time from a majority of right ones.
 pub fn clocks_agree(config: &Config, faults: &[Fault]) -> bool {
     let wrong = wrong_clocks(config, faults);
     let starts_alone = faults.iter().any(|fault| loses_memory(&fault.kind) || is_clone(&fault.kind))
         && faults.iter().any(|fault| delays_messages(&fault.kind));
-    wrong.is_empty() || wrong.len() * 2 < usize::from(config.nodes) && !starts_alone
+    wrong.is_empty()
+        || wrong.len() * 2 < usize::from(config.nodes) && !starts_alone && !starts_outvoting(config, faults, &wrong)
+}
+
+/// Whether a machine with a wrong clock restarts while so many others are down that half of the running ones are wrong.
+fn starts_outvoting(config: &Config, faults: &[Fault], wrong: &BTreeSet<u16>) -> bool {
+    let losses = || faults.iter().filter(|fault| loses_memory(&fault.kind));
+    // A clone makes its original stop until the faults end.
+    let lasts_at =
+        |fault: &Fault, at: u64| fault.at_ms <= at && (at <= fault.at_ms + fault.for_ms || is_clone(&fault.kind));
+    let right_ones_at = |at: u64| {
+        let down: BTreeSet<u16> = losses().filter(|it| lasts_at(it, at)).flat_map(|it| it.kind.machines()).collect();
+        (0..config.nodes).filter(|machine| !wrong.contains(machine) && !down.contains(machine)).count()
+    };
+    let restarts = losses().filter(|fault| fault.kind.machines().any(|machine| wrong.contains(&machine)));
+    let mut starts = restarts.map(|fault| fault.at_ms + if is_clone(&fault.kind) { 0 } else { fault.for_ms });
+    starts.any(|at| at < config.chaos_ms && right_ones_at(at) <= wrong.len())
 }
 
 /// Whether the nodes agree on the time only because a node that restarts hears from its peers.
@@ -154,6 +169,8 @@ mod tests {
         let (crash, cut) = (fault(FaultKind::Crash { machine: 0 }), fault(FaultKind::Isolate { machine: 0 }));
         assert!(clocks(&[crash.clone(), cut.clone()]) && clocks(&[jump(0), crash.clone()]));
         assert!(!clocks(&[jump(0), crash, cut]) && !clocks(&[jump(0), jump(1)]));
+        let down = |machine, for_ms| Fault { at_ms: 0, for_ms, kind: FaultKind::Crash { machine } };
+        assert!(!clocks(&[jump(0), down(0, 5), down(1, 9)]) && clocks(&[jump(0), down(0, 9), down(1, 5)]));
         let step = [fault(FaultKind::ClockStep { ms: -1_000 })];
         assert!(!clocks(&step) && clocks_agree(&config, &step));
         let all = Fault { at_ms: 0, for_ms: 5, kind: FaultKind::CrashAll };

@@ -1,4 +1,4 @@
-//! Draws how many mutations of sets and counters a plan has, and decides when their results can be checked (S26).
+//! Draws how many mutations of sets and counters a plan has (S26).
 //!
 //! `world::mutations` sends the mutations and checks the results.
 
@@ -13,7 +13,7 @@ pub(crate) fn is_counter_key(key: &[u8]) -> bool {
     key.starts_with(b"count")
 }
 
-/// The number of mutations of `seed`. A plan that can check them always has some; a quarter of the other plans do too.
+/// The number of mutations of `seed`. A plan that loses no data always has some; a quarter of the other plans do too.
 /// The draw has its own stream, so it changes no other draw.
 pub(crate) fn draw(seed: u64, config: &Config, faults: &[Fault]) -> u32 {
     let stream = &mut Stream::new(seed, Purpose::Edits, 0);
@@ -21,12 +21,12 @@ pub(crate) fn draw(seed: u64, config: &Config, faults: &[Fault]) -> u32 {
     if config.mix == Some(Mix::F23) {
         return 1_000 + 3 * count;
     }
-    let drawn = stream.chance(250) || can_check_mutations(config, faults);
+    let drawn = stream.chance(250) || loses_no_data(config, faults);
     if drawn && config.spaces.iter().any(is_lossless) { count } else { 0 }
 }
 
 /// Whether all machines are healed at the end, and no fault loses memory, clones a node or breaks the clocks.
-pub(crate) fn can_check_mutations(config: &Config, faults: &[Fault]) -> bool {
+pub(crate) fn loses_no_data(config: &Config, faults: &[Fault]) -> bool {
     let assumptions = Assumptions::of(config, faults);
     config.core.len() == usize::from(config.nodes)
         && assumptions.memories

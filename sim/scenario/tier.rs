@@ -8,7 +8,7 @@
 use crate::rng::{Purpose, Stream};
 use crate::scenario::Mix;
 use crate::scenario::config::Config;
-use crate::scenario::mutations::can_check_mutations;
+use crate::scenario::mutations::loses_no_data;
 use crate::scenario::nemesis::{Fault, FaultKind};
 use crate::scenario::workload::{Action, Op};
 use meshwork_core::namespace::Ack;
@@ -114,7 +114,7 @@ pub(crate) fn extend(seed: u64, config: &Config, faults: &mut Vec<Fault>, ops: &
     }
     faults.extend(draw_faults(seed, config));
     if keeps_memory(seed) {
-        faults.retain(|fault| can_check_mutations(config, std::slice::from_ref(fault)));
+        faults.retain(|fault| loses_no_data(config, std::slice::from_ref(fault)));
     }
     faults.sort_by_key(|fault| fault.at_ms);
     let every = ops.len().div_ceil(OTHER_OPS_MAX).max(1);

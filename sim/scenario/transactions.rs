@@ -5,7 +5,7 @@
 
 use crate::rng::{Purpose, Stream};
 use crate::scenario::config::Config;
-use crate::scenario::mutations::can_check_mutations;
+use crate::scenario::mutations::loses_no_data;
 use crate::scenario::nemesis::Fault;
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +73,7 @@ pub(crate) fn draw(seed: u64, config: &Config, faults: &[Fault]) -> Transactions
     let stream = &mut Stream::new(seed, Purpose::Transactions, 0);
     let has_rounds = config.memory >= MEMORY_MIN && config.nodes <= NODES_MAX;
     // A plan that can judge the round of the chaos always has it. In other plans the observer still sees its messages.
-    let in_chaos = (stream.chance(300) || can_check_mutations(config, faults)) && config.chaos_ms > 0;
+    let in_chaos = (stream.chance(300) || loses_no_data(config, faults)) && config.chaos_ms > 0;
     let operations = stream.between(30, 80) as u32;
     let fault = AimedFault {
         kind: stream.pick(&[AimedKind::Crash, AimedKind::Crash, AimedKind::Pause, AimedKind::Isolate]),

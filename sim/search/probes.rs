@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const SEEDS_FOR_PROBES: u64 = 10_000;
 
 /// Events that must happen at least once.
-pub const MUST_HIT: [&str; 112] = [
+pub const MUST_HIT: [&str; 113] = [
     // Machines and faults.
     "a burst at the end",
     "a disk image runs twice",
@@ -74,6 +74,7 @@ pub const MUST_HIT: [&str; 112] = [
     "an edit waited for a lock in vain",
     "a forwarded edit was answered early",
     "a pipeline ended",
+    "edits were owed after a crash",
     "effects_replayed",
     "transactions of the chaos were judged",
     "transactions with one crash were judged",

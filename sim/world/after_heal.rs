@@ -6,7 +6,7 @@
 //!   enough voting owners or fallback nodes are up.
 //! - Half of the seeds end with a burst, with modest load before it and ten seconds after it (L7).
 
-use crate::checkers::writable::{REPLICA_OUT_OF_MEMORY, SETTLED};
+use crate::checkers::writable::SETTLED;
 use crate::rng::{Purpose, draw};
 use crate::scenario::Mix;
 use crate::scenario::assumptions::{Assumptions, clocks_agree};
@@ -131,9 +131,6 @@ impl Cluster<'_> {
             }
         }
         self.run_until(at + 6_000 * MS);
-        if self.observer.probes.contains_key(REPLICA_OUT_OF_MEMORY) {
-            self.record_fault(REPLICA_OUT_OF_MEMORY.to_owned());
-        }
     }
 
     /// A burst, with modest load before and after it.
@@ -150,6 +147,7 @@ impl Cluster<'_> {
         self.run_until(self.at + 6_000 * MS);
         self.phase("overload");
         self.observer.probe("a burst at the end");
+        self.record_fault_until(None, self.at + BURST_LASTS);
         self.load(space as u8, key + 100, BURST, BURST_LASTS, (plan.config.memory / 512).min(20_000) as u32);
         self.run_until(self.at + BURST_LASTS + RECOVERY);
         self.phase("recovered");

@@ -275,6 +275,8 @@ impl Cluster<'_> {
         if what.act == Action::Get && complete.status == "not found" {
             // The reply to a direct read carries the tombstone's version.
             complete.version = None;
+            let namespace = NamespaceId::of(&self.plan.config.spaces[usize::from(what.space)].name);
+            self.witness_miss(namespace, format!("k{}", what.key).as_bytes());
         }
         if let Some(version) = complete.version {
             self.clients.seen.insert((what.client, what.space, what.key), version);

@@ -1,6 +1,7 @@
 //! Handles the output of control planes: views reach the shards delayed but in order, and node events become probes.
 
 use crate::checkers::Invariant;
+use crate::record::facts::{Condition, Fact};
 use crate::record::history::Event as Recorded;
 use crate::rng::{Purpose, below, draw};
 use crate::scenario::Site;
@@ -28,9 +29,12 @@ impl Cluster<'_> {
         }
         let dropped = view.resets > running.view.resets;
         let machine = running.machine;
+        self.witness_view(process, &view);
         self.note_view(process, &view);
         if dropped {
             self.record_fault(format!("disk of machine {machine} is lost by p{process}"));
+            self.record(Fact::began(Condition::DiskLost, machine));
+            self.processes[process as usize].has_lost_nothing = false;
         }
         // Clients derive the ring from this layout, so it must be the one that the node routes by.
         let routing = self.processes[process as usize].node.routing().map(|routing| routing.layout.name());
@@ -85,6 +89,7 @@ impl Cluster<'_> {
         {
             self.fewest_members = *members;
             self.record_fault(format!("layout of {members} members"));
+            self.record(Fact::Shrunk { members: *members });
         }
         if let NodeEvent::Healed { node, step, .. } = event {
             self.on_healing_step(process, *node, step);

@@ -6,6 +6,7 @@
 //! Damage truncates one record inside its header, and the core must skip that record. The real driver drops other
 //! corrupt records by their checksum. Each draw is keyed, so removing one fault does not change another.
 
+use crate::record::facts::{Condition, Fact};
 use crate::rng::{Purpose, below, draw};
 use crate::scenario::Site;
 use crate::time::MS;
@@ -235,6 +236,7 @@ impl Cluster<'_> {
         }
         self.damage_rings(machine, fault);
         self.record_fault(format!("power of machine {machine} is lost"));
+        self.record(Fact::began(Condition::PowerLost, machine));
     }
 
     /// Damages every tenth large record in the logs of a machine. Its process learns that only from a load.
@@ -245,6 +247,7 @@ impl Cluster<'_> {
         values.filter(|value| value.len() >= LARGE_BYTES).step_by(10).for_each(|value| value.truncate(DAMAGED_BYTES));
         self.observer.tiers.on_loss();
         self.record_fault(format!("values of p{process} are damaged"));
+        self.record(Fact::began(Condition::ValuesDamaged, machine));
     }
 
     /// Damages one record in each log of a machine. Its process must be dead.
@@ -258,6 +261,11 @@ impl Cluster<'_> {
                 value.truncate(DAMAGED_BYTES);
             }
         }
+        self.record_lost_disk(machine);
+    }
+
+    pub(crate) fn record_lost_disk(&mut self, machine: u16) {
         self.record_fault(format!("disk of machine {machine} is lost"));
+        self.record(Fact::began(Condition::DiskLost, machine));
     }
 }

@@ -151,9 +151,11 @@ impl Cluster<'_> {
                 let process = self.machines[usize::from(member)].process;
                 let has_all = process
                     .is_some_and(|it| self.processes[it as usize].shards.iter().all(Shard::has_only_stored_data));
+                let loses_nothing = process.is_some_and(|process| !self.has_unstored_entries(process));
                 self.kill(member);
                 self.machines[usize::from(member)].disk.has_all = has_all;
-                self.revive(member);
+                let next = self.start(member);
+                self.processes[next as usize].has_lost_nothing = loses_nothing;
                 self.machines[usize::from(member)].disk.has_all = false;
             }
             Mishap::HeirDiskFull => {

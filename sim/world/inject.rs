@@ -4,6 +4,7 @@
 //! memory, and the kind of fault decides which disk data survives. After the chaos, `heal` repairs the machines of
 //! `Config::core` and kills the others.
 
+use crate::record::facts::{Condition, Fact};
 use crate::record::history::Event as Recorded;
 use crate::rng::{Purpose, draw};
 use crate::scenario::nemesis::FaultKind;
@@ -37,6 +38,7 @@ impl Cluster<'_> {
     /// Suspends a process until `end`.
     pub(crate) fn pause(&mut self, process: u32, end: Time) {
         self.observer.on_pause(process);
+        self.record_fault_until(Some(self.processes[process as usize].machine), end);
         let until = &mut self.processes[process as usize].paused_until;
         *until = (*until).max(end);
     }
@@ -48,6 +50,11 @@ impl Cluster<'_> {
                     self.block(a, b, more);
                 }
             }
+        }
+        if more {
+            self.record(Fact::began_everywhere(Condition::Partition));
+        } else if self.network.since.is_empty() {
+            self.record(Fact::Ended { condition: Condition::Partition, machine: None });
         }
     }
 
@@ -69,6 +76,7 @@ impl Cluster<'_> {
         }
         let end = self.at + fault.for_ms * MS;
         if begins {
+            self.witness_fault(&fault.kind, end);
             self.push(end, Event::Fault { index, step: Step::End });
         }
         match (&fault.kind, step) {
@@ -123,7 +131,7 @@ impl Cluster<'_> {
                 self.kill(*machine);
                 let on = &mut self.machines[usize::from(*machine)];
                 (on.disk, on.disk_intact) = (on.old_disk.copied(), false);
-                self.record_fault(format!("disk of machine {machine} is lost"));
+                self.record_lost_disk(*machine);
             }
             (FaultKind::Clone { machine }, Step::Begin) => {
                 let clones = self.plan.faults[..index]
@@ -134,6 +142,7 @@ impl Cluster<'_> {
                 let disk = self.machines[usize::from(*machine)].disk.copied();
                 if disk.node.is_some() && self.plan.config.disks {
                     self.observer.probe("a disk image runs twice");
+                    self.record(Fact::began(Condition::Cloned, *machine));
                     let on = &mut self.machines[usize::from(place)];
                     (on.disk, on.disk_intact) = (disk, false);
                     self.start(place);
@@ -321,6 +330,7 @@ impl Cluster<'_> {
         let Some(process) = self.machines[usize::from(machine)].process.take() else { return };
         self.tell_regions(Output::Death { was_whole });
         self.record_fault(format!("death of p{process} on machine {machine}"));
+        self.witness_death(machine);
         let dying = &mut self.processes[process as usize];
         dying.alive = false;
         for shard in &dying.shards {
@@ -353,7 +363,7 @@ impl Cluster<'_> {
     pub(super) fn wipe(&mut self, machine: u16) {
         let on = &mut self.machines[usize::from(machine)];
         (on.disk, on.disk_intact) = (crate::world::disk::Disk::default(), false);
-        self.record_fault(format!("disk of machine {machine} is lost"));
+        self.record_lost_disk(machine);
     }
 
     /// Repairs the machines of `Config::core`, and kills the processes on all others.
@@ -367,6 +377,7 @@ impl Cluster<'_> {
             }
         }
         self.network.repair();
+        self.record(Fact::Ended { condition: Condition::Partition, machine: None });
         for a in 0..self.machines.len() as u16 {
             for b in 0..self.machines.len() as u16 {
                 self.release(a, b);

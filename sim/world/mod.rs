@@ -9,6 +9,7 @@
 //! - Load and faults: `clients`, `direct_reads`, `mutations`, `sessions`, `pipelines`, `transactions`, `load`,
 //!   `inject`.
 //! - Course of a run: `phases`, `after_heal`, `healing`, `tombstone_gc`, and `replica_state`, which compares replicas.
+//! - The facts that checkers rely on: `witness`.
 //! - Several linked clusters: `regions`.
 
 mod after_heal;
@@ -36,6 +37,7 @@ mod sync_state;
 pub mod tier;
 mod tombstone_gc;
 mod transactions;
+mod witness;
 
 use crate::checkers::Invariant;
 use crate::checkers::observer::{ObservedInput, Observer};
@@ -190,6 +192,7 @@ pub(crate) struct Cluster<'p> {
     fleet: healing::Fleet,
     pub(crate) observer: Observer,
     pub(crate) recorded: Vec<Recorded>,
+    witness: witness::Witness,
     pub(crate) trace: Trace,
     pub(crate) timeline: Option<Timeline>,
     pub(crate) chaos_from: Time,
@@ -254,6 +257,7 @@ impl<'p> Cluster<'p> {
             fleet: healing::Fleet::default(),
             observer: Observer::new(assumptions, config.skew_max_ms(), config.memory, evictable),
             recorded: Vec::new(),
+            witness: witness::Witness::default(),
             trace: Trace::new(window),
             timeline: timeline.then(Timeline::default),
             chaos_from: 0,
@@ -469,6 +473,7 @@ impl<'p> Cluster<'p> {
     ) {
         let now = self.now_of(site.process);
         self.note_syncing(site);
+        self.witness_input(site, observed);
         // The outbox reads the state of all processes.
         let mut shards = std::mem::take(&mut self.processes[site.process as usize].shards);
         let shard = &mut shards[usize::from(site.shard)];
@@ -480,6 +485,7 @@ impl<'p> Cluster<'p> {
         self.trace.add(stats.memory_bytes);
         self.observer.after(self.at, site, shard, &stats);
         self.processes[site.process as usize].shards = shards;
+        self.witness_memory(site, &stats);
         if !self.observer.behind.is_empty() {
             self.asked_early(site);
         }
@@ -654,13 +660,14 @@ impl<'p> Cluster<'p> {
             timeline.start(at, machine, process);
         }
         self.record_fault(format!("start of p{process} on machine {machine} as {node}"));
+        self.witness_start(process);
         for plane in 0..=usize::from(shards) {
             self.arm(process, plane);
         }
         process
     }
 
-    /// Records an event for histories and timelines.
+    /// Describes an event for the readers of histories and timelines.
     pub(crate) fn record_fault(&mut self, what: String) {
         if let Some(timeline) = &mut self.timeline {
             timeline.note(self.at, None, &what);

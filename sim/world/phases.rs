@@ -113,7 +113,10 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
         cluster.settle();
         cluster.read_everything();
     }
-    if !cluster.has_failed() {
+    cluster.judge_pipelines();
+    // After a loss, copies need longer to resync.
+    let reads_edits_early = cluster.has_kept_all_writes();
+    if reads_edits_early {
         cluster.read_mutated_keys();
     }
     cluster.judge_chaos_transactions();
@@ -129,6 +132,10 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
         cluster.silence();
     }
     cluster.run_transaction_rounds();
+    cluster.compare_finally();
+    if !reads_edits_early && cluster.comparable().is_some() {
+        cluster.read_mutated_keys();
+    }
     cluster.outcome()
 }
 
@@ -156,6 +163,7 @@ impl Cluster<'_> {
 
     pub(super) fn boot(&mut self) {
         self.phase("boot");
+        self.witness_config();
         let from = self.at;
         for machine in 0..self.plan.config.nodes {
             let at = below(draw(self.plan.seed, Purpose::Phase, &[u64::from(machine)]), STARTS_WITHIN);
@@ -552,9 +560,11 @@ impl Cluster<'_> {
             skew_max_ms: config.skew_max_ms(),
             epoch_ms: EPOCH_MS,
         };
-        let history = History { header, events: self.recorded };
+        self.witness_placement();
+        let history = History { header, events: std::mem::take(&mut self.recorded) };
+        let stale_read = self.observer.leases.judge(&history, |key| self.holders_of_hash(key));
         let mut findings = self.observer.findings;
-        findings.extend(self.observer.leases.judge(&history));
+        findings.extend(stale_read);
         let mut unknown = Vec::new();
         let under_load = (config.mix == Some(Mix::F26)).then_some(("load", load::check as _));
         let healed = config.healing.is_some().then_some(("healing", healing::check as _));

@@ -3,16 +3,20 @@
 //! A pipeline runs as on the Redis port: `Order` splits it into groups, and `ReplySlots` collects the
 //! replies. The requests of a group arrive in any order. They ask for strict majorities, and each pipeline has keys of
 //! its own, so every reply is known. A failed or silent request ends its pipeline; late replies then meet the slots of
-//! other pipelines. A wrong reply counts under the same conditions as in `mutations`.
+//! other pipelines. A wrong reply counts unless a majority of its key's owners may have lost their data, or one is
+//! full, or the namespace was emptied (guarantees: "lost copies"; guarantees: "full owner"; guarantees: "flush").
 
 use crate::checkers::Invariant;
+use crate::checkers::exemptions::{Evidence, LossExemptions, Period};
+use crate::record::facts;
 use crate::rng::{Purpose, Stream};
+use crate::scenario::assumptions::Assumptions;
 use crate::scenario::mutations::lossless_spaces;
 use crate::time::{MS, Time};
 use crate::world::{Cluster, Event, sessions};
 use meshwork_core::{
     id::NamespaceId,
-    namespace::Mode,
+    namespace::{Ack, Mode},
     pipeline::{Access, Convert, Group, Order, ReplySlots},
     retry,
     value::{Kind, Mutation, MutationOp, MutationResult},
@@ -93,6 +97,7 @@ impl Convert for Numbers {
 struct Pipeline {
     machine: usize,
     space: u8,
+    began: Time,
     /// The commands without a reply.
     commands: Vec<Command>,
     /// The group that waits, and its deadline.
@@ -104,8 +109,15 @@ struct Pipeline {
 pub(crate) struct Pipelines {
     open: BTreeMap<u64, Pipeline>,
     slots: Rc<ReplySlots<Numbers>>,
-    /// The first wrong reply.
-    wrong: Option<String>,
+    wrong: Vec<WrongReply>,
+}
+
+struct WrongReply {
+    space: u8,
+    command: Command,
+    got: i64,
+    /// From the start of its pipeline until the reply.
+    period: Period,
 }
 
 /// Draws the commands of a pipeline.
@@ -138,9 +150,10 @@ impl Cluster<'_> {
         for number in 0..u64::from(config.pipelines) {
             let stream = &mut Stream::new(self.plan.seed, Purpose::Pipelines, number);
             let (machine, space) = (stream.below(u64::from(config.nodes)) as usize, stream.pick(&spaces));
-            let pipeline = Pipeline { machine, space, commands: draw_commands(stream, number), running: None };
-            self.pipelines.open.insert(FIRST + number, pipeline);
-            self.push(self.chaos_from + stream.below(config.chaos_ms * MS), Event::Invoke { op: FIRST + number });
+            let commands = draw_commands(stream, number);
+            let began = self.chaos_from + stream.below(config.chaos_ms * MS);
+            self.pipelines.open.insert(FIRST + number, Pipeline { machine, space, began, commands, running: None });
+            self.push(began, Event::Invoke { op: FIRST + number });
         }
     }
 
@@ -202,13 +215,14 @@ impl Cluster<'_> {
         slots.reply(&Reply::decode(id - FIRST, &mut decoder).expect("nodes send whole replies"));
         let complete = open.iter_mut().find_map(|(number, pipeline)| {
             let (group, _) = pipeline.running.take_if(|(group, _)| !group.is_waiting())?;
-            Some((*number, group, &mut pipeline.commands))
+            Some((*number, group, pipeline))
         });
-        let Some((number, group, commands)) = complete else { return };
+        let Some((number, group, Pipeline { commands, space, began, .. })) = complete else { return };
+        let period = (*began / 1_000, self.at / 1_000);
         let mut has_failed = false;
         group.finish(|result| match (commands.remove(0), result.flatten()) {
             (command, Some(got)) if got != command.number => {
-                wrong.get_or_insert(format!("{command:?} of a pipeline got {got}"));
+                wrong.push(WrongReply { space: *space, command, got, period });
             }
             (_, got) => has_failed |= got.is_none(),
         });
@@ -220,10 +234,48 @@ impl Cluster<'_> {
         }
     }
 
-    /// Reports a wrong reply. Call it only if no fault has lost a write.
+    /// Reports the first wrong reply that no loss of its key explains.
     pub(crate) fn judge_pipelines(&mut self) {
-        if let Some(what) = self.pipelines.wrong.take() {
-            self.fail_run(Invariant::S38, what);
+        let evidence = Evidence::of(&self.recorded);
+        let counts = |wrong: &&WrongReply| {
+            let space = &self.plan.config.spaces[usize::from(wrong.space)];
+            let holders = self.holders_of(NamespaceId::of(&space.name), wrong.command.key.as_bytes());
+            let (losses, majority) = (LossExemptions::of(&evidence, Ack::Mem), space.n / 2 + 1);
+            !losses.may_have_lost_copies(&holders, wrong.period, majority, 2 * majority - space.n)
+                && !evidence.has(&holders, &[facts::Condition::Full], wrong.period)
+                && !self.was_emptied(wrong.space)
+        };
+        // With wrong clocks, copies may differ (guarantees: "wrong clocks").
+        let is_judged = !self.has_failed() && Assumptions::of(&self.plan.config, &self.plan.faults).clocks;
+        if let Some(WrongReply { command, got, .. }) = self.pipelines.wrong.iter().find(counts).filter(|_| is_judged) {
+            self.fail_run(Invariant::S38, format!("{command:?} of a pipeline got {got}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::facts::Fact;
+    use crate::scenario::Plan;
+    use crate::scenario::nemesis::{Fault, FaultKind};
+
+    #[test]
+    fn a_wrong_reply_counts_after_one_crash_and_not_after_the_loss_of_a_majority() {
+        let is_fit = |plan: &Plan| {
+            plan.config.nodes == 3 && plan.config.spaces[0].n == 3 && plan.config.clocks_beyond().count() == 0
+        };
+        let mut plan = (0..500).map(|seed| Plan::of_seed(seed, None)).find(is_fit).unwrap();
+        plan.faults = vec![Fault { at_ms: 0, for_ms: 1, kind: FaultKind::Crash { machine: 0 } }];
+        for (restarts, is_reported) in [(1, true), (2, false)] {
+            let mut run = Cluster::new(&plan, 0..0, false);
+            run.boot();
+            run.run_until(run.at + 10_000 * MS);
+            (0..restarts).for_each(|machine| run.record(Fact::began(facts::Condition::MemoryLost, machine)));
+            let command = Command { verb: Verb::Get, key: "k".to_owned(), number: 1 };
+            run.pipelines.wrong.push(WrongReply { space: 0, command, got: 0, period: (0, u64::MAX) });
+            run.judge_pipelines();
+            assert_eq!(run.has_failed(), is_reported);
         }
     }
 }

@@ -54,7 +54,7 @@ pub struct Process {
     pub tiers: Vec<Driver>,
     /// When it started.
     pub started: Time,
-    /// Its disk has all data of the process before it.
+    /// The simulator has seen no entry in the process before it that its disk lacks.
     pub has_lost_nothing: bool,
     /// Whether it still runs.
     pub alive: bool,
@@ -351,7 +351,7 @@ impl Process {
             shards,
             tiers: Vec::new(),
             started,
-            has_lost_nothing: kept == Some(Ack::Mem),
+            has_lost_nothing: false,
             alive: true,
             paused_until: 0,
             links: BTreeMap::new(),

@@ -1,11 +1,16 @@
 //! Compares the replicas of live processes: owners must agree (L1), and flushed data must be gone (S16).
 
+use crate::checkers::Invariant;
 use crate::checkers::convergence::{self, OwnerCopy};
 use crate::checkers::flushes::covers;
 use crate::scenario::assumptions::Assumptions;
 use crate::time::{MS, Time};
 use crate::world::Cluster;
-use meshwork_core::{anti_entropy::KeyVersion, id::PartitionId, ring::Ring};
+use meshwork_core::{
+    anti_entropy::KeyVersion,
+    id::{NamespaceId, PartitionId},
+    ring::Ring,
+};
 use std::collections::BTreeMap;
 
 /// The longest duration of three anti-entropy rounds.
@@ -15,10 +20,22 @@ impl Cluster<'_> {
     /// L1: live owners agree now, or within three rounds. A hint for a dead owner is in no Merkle tree. A sloppy read
     /// that finds it repairs the owners that answered, and anti-entropy repairs the others later.
     pub(crate) fn lasting_difference(&mut self) -> Option<String> {
-        self.difference()?;
+        self.difference(convergence::judge)?;
         self.observer.probe("owners differed when their memories were first compared");
         self.run_until(self.at + THREE_ROUNDS);
-        self.difference()
+        self.difference(convergence::judge)
+    }
+
+    /// L1 at the end of a run: within three rounds, owners also have the entries that they could have evicted.
+    pub(crate) fn compare_finally(&mut self) {
+        if self.has_failed() || self.difference(convergence::judge_finally).is_none() {
+            return;
+        }
+        self.observer.probe("an owner lacked an entry at the end");
+        self.run_until(self.at + THREE_ROUNDS);
+        if let Some(what) = self.difference(convergence::judge_finally).filter(|_| !self.has_failed()) {
+            self.fail_run(Invariant::L1, what);
+        }
     }
 
     /// L1 lets an owner lack a cache entry. In a run without eviction, this gives such an entry the same three rounds.
@@ -50,12 +67,12 @@ impl Cluster<'_> {
     }
 
     /// The first difference between live owners.
-    fn difference(&self) -> Option<String> {
+    fn difference(&self, judge: fn(&[OwnerCopy]) -> Option<String>) -> Option<String> {
         let live = self.comparable()?;
         let ring = self.processes[*live.first()? as usize].view.ring.clone()?;
         for partition in (0..ring.partitions()).map(PartitionId) {
             for copies in 1..=ring.n() {
-                if let Some(what) = convergence::judge(&self.copies_of(&ring, &live, (copies, partition))) {
+                if let Some(what) = judge(&self.copies_of(&ring, &live, (copies, partition))) {
                     return Some(what);
                 }
             }
@@ -78,9 +95,22 @@ impl Cluster<'_> {
             let mut held = Vec::new();
             let mut keep = |item: KeyVersion| held.extend(namespaces.get(item.namespace).map(|_| item));
             shard.holdings(copies, partition, &mut keep);
-            Some(OwnerCopy { node: running.node_id, full: shard.stats().out_of_memory > 0, held })
+            let has_evicted = |id: &NamespaceId| shard.has_evicted_since_flush(*id) || shard.evictions_of(*id) > 0;
+            let evicted = namespaces.all().map(|known| known.id).filter(has_evicted).collect();
+            Some(OwnerCopy { node: running.node_id, full: shard.stats().out_of_memory > 0, evicted, held })
         };
         processes.iter().filter_map(copy).collect()
+    }
+
+    /// Whether a process has an entry or a ghost in a namespace with `ack = mem`.
+    pub(crate) fn has_unstored_entries(&self, process: u32) -> bool {
+        let (shards, config, mut found) = (&self.processes[process as usize].shards, &self.plan.config, false);
+        for (copies, partition) in (1..=config.n).flat_map(|n| (0..config.partitions).map(move |it| (n, it))) {
+            shards[usize::from(partition) % shards.len()].holdings(copies, PartitionId(partition), |held| {
+                found |= self.space_with(held.namespace).is_none_or(|space| !space.ack.is_durable());
+            });
+        }
+        found
     }
 
     /// S16: a node that knows of a flush holds no entry at or below the flush timestamp.

@@ -5,6 +5,7 @@
 //! are read at the end, under the same conditions as those of `mutations`.
 
 use crate::checkers::Invariant;
+use crate::checkers::exemptions::{Acknowledged, Evidence};
 use crate::rng::{Purpose, Stream};
 use crate::scenario::mutations::lossless_spaces;
 use crate::time::{MS, Time};
@@ -71,13 +72,20 @@ struct Session {
     is_open: bool,
     /// The version of the first step.
     first: Version,
-    /// The second step was acknowledged.
-    is_judged: bool,
+    /// When its current request was sent.
+    sent: Time,
+    /// The second step, once it was acknowledged.
+    second: Option<Acknowledged>,
 }
 
 impl Session {
     fn step(&self) -> Step {
         self.script.get(self.step).copied().unwrap_or(Step::Read)
+    }
+
+    fn key(&self, number: u64) -> String {
+        // `is_counter_key` recognises counters by this prefix.
+        format!("{}-{number}", if matches!(self.script[0], Step::Add(_)) { "count" } else { "session" })
     }
 
     /// Calls `with` with the operation of the current step.
@@ -128,8 +136,8 @@ impl Cluster<'_> {
         for number in 0..u64::from(config.sessions) {
             let stream = &mut Stream::new(self.plan.seed, Purpose::Sessions, number);
             let (script, space, request) = (stream.pick(&SCRIPTS), stream.pick(&spaces), FIRST + number * REQUESTS);
-            let (first, is_open, is_judged) = (Version::ZERO, false, false);
-            let session = Session { script, space, step: 0, failures: 0, request, is_open, first, is_judged };
+            let (first, is_open, second) = (Version::ZERO, false, None);
+            let session = Session { script, space, step: 0, failures: 0, request, is_open, first, sent: 0, second };
             self.sessions.0.insert(number, session);
             self.push(self.chaos_from + stream.below(config.chaos_ms * MS), Event::Invoke { op: request });
         }
@@ -143,10 +151,8 @@ impl Cluster<'_> {
         };
         let deadline = Some(retry::deadline(self.mesh_time(process), TIMEOUT));
         let Some(session) = self.sessions.of(id) else { return };
-        session.is_open = true;
-        // `is_counter_key` recognises counters by this prefix.
-        let prefix = if matches!(session.script[0], Step::Add(_)) { "count" } else { "session" };
-        let key = format!("{prefix}-{}", (id - FIRST) / REQUESTS);
+        (session.is_open, session.sent) = (true, self.at);
+        let key = session.key((id - FIRST) / REQUESTS);
         let namespace = NamespaceId::of(&self.plan.config.spaces[usize::from(session.space)].name);
         let (step, mut frame) = (session.step(), BytesMut::new());
         let (read, options) = match step {
@@ -181,6 +187,9 @@ impl Cluster<'_> {
             let may_retry = session.with_op(|op| retry::may_retry(&op, reply.status, reply.maybe_applied));
             return self.after_step(id, Err(may_retry));
         }
+        let (space, sent) = (session.space, session.sent);
+        let write = self.acknowledged(space, sent, &reply);
+        let Some(session) = self.sessions.of(id) else { return };
         let (version, value) = match reply.body {
             ReplyBody::Value { version, value, .. } => (version, value),
             ReplyBody::Written { version } => (version, &[][..]),
@@ -199,12 +208,13 @@ impl Cluster<'_> {
             (0, _) => session.first = version,
             // A removal deletes the elements that its owner has seen.
             (1, Step::Exclude) => {
-                session.is_judged =
+                let has_removed =
                     matches!(MutationResult::decode(value), Some(MutationResult::Names { changed: 1, .. }));
+                session.second = has_removed.then_some(write);
             }
             // No owner can know of a write that only fallbacks hold (guarantees: "The delete or overwrite reached only
             // fallbacks").
-            (1, _) => session.is_judged = reply.worth.acks > reply.worth.fallbacks,
+            (1, _) => session.second = (write.owners > 0).then_some(write),
             _ => {}
         }
         self.after_step(id, Ok(()));
@@ -217,7 +227,7 @@ impl Cluster<'_> {
         let pause = if outcome == Err(true) && session.failures + 1 < ATTEMPTS {
             session.failures += 1;
             5 * MS
-        } else if (outcome.is_ok() || session.is_judged) && session.step + 1 < session.script.len() {
+        } else if (outcome.is_ok() || session.second.is_some()) && session.step + 1 < session.script.len() {
             (session.step, session.failures) = (session.step + 1, 0);
             let stream = &mut Stream::new(self.plan.seed, Purpose::Sessions, id + (1 << 40));
             let longest = stream.pick(&[100, 2_000, 10_000]);
@@ -228,10 +238,16 @@ impl Cluster<'_> {
         self.push(self.at + pause, Event::Invoke { op: id + 1 });
     }
 
-    /// Reads the keys of all sessions whose second step was acknowledged.
+    /// Reads the keys of all sessions whose second step was acknowledged, unless its holders may have lost it.
     pub(crate) fn read_sessions(&mut self) {
+        let evidence = Evidence::of(&self.recorded);
+        let is_owed = |(number, session): &(&u64, &Session)| {
+            let key = session.key(**number);
+            session.second.is_some_and(|write| !self.loss_test(&evidence, session.space, &key)(write))
+        };
+        let owed: Vec<u64> = self.sessions.0.iter().filter(is_owed).map(|(number, _)| *number).collect();
         let mut reads = Vec::new();
-        for session in self.sessions.0.values_mut().filter(|session| session.is_judged) {
+        for (_, session) in self.sessions.0.iter_mut().filter(|(number, _)| owed.contains(number)) {
             (session.step, session.failures, session.request) = (session.script.len(), 0, session.request + 1);
             reads.push(session.request);
         }

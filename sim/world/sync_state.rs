@@ -37,6 +37,7 @@ impl Cluster<'_> {
                 self.machines[usize::from(running.machine)].disk.lost_power = false;
             }
         }
+        self.witness_resync(process);
         self.node_call(process, |node, now, out| node.handle_timeout(now, out));
     }
 
@@ -48,6 +49,7 @@ impl Cluster<'_> {
         let moved = || retired && running.shards.iter().all(|shard| shard.syncing().len() == 0);
         if view.state == ReplicaState::Ready && (is_syncing(running.view.state) || moved()) {
             self.record_fault(format!("ready is p{process}"));
+            self.witness_ready(process);
         }
         self.processes[process as usize].view = Arc::clone(view);
     }

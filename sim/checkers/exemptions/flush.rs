@@ -28,7 +28,7 @@ impl<'a> FlushExemptions<'a> {
                 Event::Flush { t, ns, mark } => marks.flushes.entry(ns).or_default().push((*t, *mark)),
                 Event::Created { t, ns } => marks.created.entry(ns).or_default().push(*t),
                 Event::Invoke(_) | Event::Ok(_) | Event::Fail(_) | Event::Maybe(_) => {}
-                Event::Fault { .. } | Event::Founded { .. } | Event::Phase { .. } => {}
+                Event::Fault { .. } | Event::Fact { .. } | Event::Founded { .. } | Event::Phase { .. } => {}
             }
         }
         marks

@@ -11,7 +11,7 @@
 //! The checker also follows the requests and grants on the links. For S6, a grant stands for its sender's vote until
 //! `LEASE` after its request has left, by true time.
 
-use super::exemptions::{FlushExemptions, LossExemptions};
+use super::exemptions::{Evidence, FlushExemptions, Holders, LossExemptions};
 use super::{Finding, Invariant};
 use crate::record::history::History;
 use crate::scenario::Site;
@@ -20,6 +20,7 @@ use meshwork_core::{
     id::{KeyHash, NamespaceId, NodeId, PartitionId},
     input::PeerShard,
     limits::LEASE,
+    namespace::Ack,
     value::Version,
     view::View,
     wire::lease::{LeaseMessage, LeaseScope},
@@ -145,15 +146,16 @@ impl Leases {
     }
 
     /// The first stale read, unless `history` has a reason for it.
-    pub fn judge(&self, history: &History) -> Option<Finding> {
-        let (losses, flushes, foundings) =
-            (LossExemptions::of(history), FlushExemptions::of(history), history.foundings());
+    pub fn judge(&self, history: &History, holders: impl Fn(Key) -> Holders) -> Option<Finding> {
+        let (evidence, flushes, foundings) =
+            (Evidence::of(&history.events), FlushExemptions::of(history), history.foundings());
+        let losses = LossExemptions::of(&evidence, Ack::Mem);
         let names: BTreeSet<&str> = history.header.spaces.iter().map(|space| space.name.as_str()).collect();
         self.suspects.iter().find_map(|Suspect { key, missed, at, what }| {
             let floor = self.acknowledged.get(key)?.get(missed)?;
             let (from, to) = (floor.began / 1_000, at / 1_000);
             let name = names.iter().find(|name| NamespaceId::of(name) == key.0)?;
-            let is_excused = losses.may_have_lost_copies((from, to), floor.owners, floor.shared)
+            let is_excused = losses.may_have_lost_copies(&holders(*key), (from, to), floor.owners, floor.shared)
                 || flushes.may_have_flushed(name, *missed, (from, to))
                 || foundings.iter().any(|founded| (from..=to).contains(founded));
             (!is_excused).then(|| Finding { invariant: Invariant::S42, t: to, what: what.clone(), ops: Vec::new() })
@@ -184,10 +186,10 @@ mod tests {
         leases.on_served(2 * MS, (SITE, 0), key, version(1));
         leases.on_acknowledged(key, floor(2));
         leases.on_served(3 * MS, (SITE, 0), key, version(2));
-        assert_eq!(leases.judge(&history(vec![])), None);
+        assert_eq!(leases.judge(&history(vec![]), |_| Holders::All), None);
         leases.on_served(4 * MS, (SITE, 0), key, version(1));
-        assert_eq!(leases.judge(&history(vec![])).map(|it| it.invariant), Some(Invariant::S42));
-        assert_eq!(leases.judge(&history(vec![flush(3, u64::MAX >> 17)])), None);
+        assert_eq!(leases.judge(&history(vec![]), |_| Holders::All).map(|it| it.invariant), Some(Invariant::S42));
+        assert_eq!(leases.judge(&history(vec![flush(3, u64::MAX >> 17)]), |_| Holders::All), None);
     }
 
     #[test]
@@ -199,7 +201,7 @@ mod tests {
             if is_acknowledged {
                 leases.on_acknowledged(key, floor(2));
             }
-            assert_eq!(leases.judge(&history(vec![])).is_some(), is_stale);
+            assert_eq!(leases.judge(&history(vec![]), |_| Holders::All).is_some(), is_stale);
         }
     }
 }

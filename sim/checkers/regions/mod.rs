@@ -67,6 +67,8 @@ pub struct Attempt {
     pub sent: Time,
     /// The clock of its region at that time.
     pub clock_ms: u64,
+    /// Whether every live shard of its region had the links of its namespace at that time.
+    pub is_linked: bool,
     /// The time and the status of the reply.
     pub answered: Option<(Time, Status)>,
     /// Whether it was applied.
@@ -82,7 +84,8 @@ pub struct Attempt {
 impl Attempt {
     /// A request without a reply.
     pub fn new(op: RegionOp, sent: Time, clock_ms: u64) -> Self {
-        Self { op, sent, clock_ms, answered: None, outcome: Outcome::Maybe, written: None, copies: 0, shown: None }
+        let (outcome, is_linked) = (Outcome::Maybe, true);
+        Self { op, sent, clock_ms, is_linked, answered: None, outcome, written: None, copies: 0, shown: None }
     }
 
     /// The latest time that its version can have.

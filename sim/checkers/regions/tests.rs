@@ -135,3 +135,15 @@ fn the_lag_covers_the_writes_since_a_cut_began() {
     };
     assert_eq!([is_refused(0, 8_000), is_refused(0, 7_000), is_refused(1_500, 0)], [false, true, false]);
 }
+
+#[test]
+fn an_expired_write_replaces_an_older_value_unless_it_preceded_the_link() {
+    let mut case = Case::new(Space::Pages, Key::Text(0), &[(0, PUT), (1, Act::Put { size: 16, ttl_ms: 1 })]);
+    case.regions.pages_send = meshwork_core::namespace::SendMode::Invalidations;
+    // Each request takes a second, so the expired entry is dropped before the final reads.
+    (0..70).for_each(|_| _ = case.request(1, Act::Get));
+    case.record.final_from = case.record.attempts.len();
+    assert_eq!(case.judge([Some((1, Content::Text(0))), None]), Some(Invariant::L10));
+    case.record.attempts[1].is_linked = false;
+    assert_eq!(case.judge([Some((1, Content::Text(0))), None]), None);
+}

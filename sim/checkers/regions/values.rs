@@ -51,8 +51,10 @@ pub(super) fn check(
             Space::Cache | Space::Store => true,
         };
         let is_remembered = |write: &&Attempt| {
-            let keeps_backlog =
-                regions.backlog_max.is_none() && record.deaths_after(write.op.region, write.sent).count() == 0;
+            // A write from before the link has no backlog item. Only a full sync sends it, while its entry lasts.
+            let keeps_backlog = write.is_linked
+                && regions.backlog_max.is_none()
+                && record.deaths_after(write.op.region, write.sent).count() == 0;
             keeps_backlog || !may_have_left_no_trace(history, write, read)
         };
         let broken = check_read(space, history, read, safe.iter().copied().filter(reaches).filter(is_remembered));

@@ -1,9 +1,11 @@
 //! Judges one round of transactions, with the edits and plain requests that ran beside them on the same keys.
 //!
 //! Every write carries the id of its operation, so a value says which operations it includes. This file has the record
-//! of a round, and checks S30. `serial` checks S28, and `atomic` S29.
+//! of a round, and checks S30. `serial` checks S28, and `atomic` S29. `known_faults` has the open bugs that runs
+//! tolerate.
 
 mod atomic;
+pub mod known_faults;
 mod serial;
 #[cfg(test)]
 mod tests;
@@ -151,8 +153,8 @@ pub struct Round {
     pub keys: Vec<KeyRules>,
     /// Its operations.
     pub operations: Vec<Operation>,
-    /// Whether a fault may have happened. Edits and plain requests may then miss a transaction (guarantees:
-    /// "transaction under a fault").
+    /// Whether a fault may have happened. Requests may then fail, and plain reads may see a part of a transaction
+    /// (guarantees: "one node crashes or pauses").
     pub has_faults: bool,
 }
 

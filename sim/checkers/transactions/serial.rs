@@ -26,7 +26,7 @@ pub(super) fn check(round: &Round, applied: &[Option<bool>]) -> Option<String> {
             // A single effect with an unknown outcome has no log. It may join later, like an edit (guarantees:
             // "transaction under a fault").
             Class::Transaction => op.outcome == Outcome::Done || op.writes.len() > 1,
-            Class::Edit | Class::PlainWrite => !round.has_faults,
+            Class::Edit | Class::PlainWrite => true,
             Class::PlainRead => false,
             Class::FinalRead => true,
         };

@@ -113,10 +113,11 @@ impl World<'_> {
             // A paused node would take the request at an unknown time.
             let is_paused = mesh.processes[process as usize].paused_until > mesh.at;
             (!is_paused).then(|| mesh.send_request(CLIENT, process, &request))?;
-            Some(EPOCH_MS + mesh.at / MS)
+            let is_linked = live.iter().all(|process| mesh.observer.has_links(*process, request.namespace));
+            Some((EPOCH_MS + mesh.at / MS, is_linked))
         });
-        if let Some(clock_ms) = sent.flatten() {
-            self.record.attempts.push(Attempt::new(op, self.at, clock_ms));
+        if let Some((clock_ms, is_linked)) = sent.flatten() {
+            self.record.attempts.push(Attempt { is_linked, ..Attempt::new(op, self.at, clock_ms) });
         }
     }
 

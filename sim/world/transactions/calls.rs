@@ -173,7 +173,7 @@ impl Cluster<'_> {
         let response = Response { is_conflict: reply.status == Status::Conflict, body, acks: reply.worth.acks };
         let is_step = matches!(open.call.payload, Payload::Step(_));
         if is_step && reply.worth.sloppy && reply.worth.acks - reply.worth.fallbacks <= 1 {
-            self.on_lone_answer(&open.call.key);
+            self.on_lone_answer(open.origin.0, &open.call.key);
         }
         if response.is_conflict {
             self.observer.probe("a transaction met a conflict");

@@ -2,9 +2,9 @@
 //!
 //! | round | judged |
 //! |---|---|
-//! | during the chaos | S29, under the conditions of S26 |
+//! | during the chaos | S29, if no node has lost data |
 //! | at the end, without a fault | S28, S29, S30, L9 |
-//! | after that, with one crash or pause | S28 for transactions, S29 |
+//! | after that, with one crash or pause | S28, S29 |
 //! | or with one isolated machine | S29 |
 //!
 //! After each round that is judged, no lock and no batch log may stay (L9).
@@ -12,7 +12,10 @@
 use super::Input;
 use super::programs::{GROWING, KINDS, Program};
 use crate::checkers::Invariant;
+use crate::checkers::exemptions::{Evidence, Holders, Span};
+use crate::checkers::transactions::known_faults::{Circumstances, KnownFault};
 use crate::checkers::transactions::{Class, KeyKind, KeyRules, Round};
+use crate::record::facts::{Condition, Fact};
 use crate::rng::{Purpose, Stream, below};
 use crate::scenario::config::NamespaceConfig;
 use crate::scenario::transactions::{AimedKind, AimedStep};
@@ -21,10 +24,10 @@ use crate::world::Cluster;
 use meshwork_core::{
     id::NamespaceId,
     shard::Shard,
-    stats::ShardStats,
     transaction::{Key, step::Step},
     wire::peer::ReplicaState,
 };
+use std::collections::BTreeSet;
 
 /// The interval at which the run checks whether it can go on.
 const POLL: Time = 50 * MS;
@@ -36,6 +39,8 @@ const RELEASED: Time = 300 * MS;
 const RECOVERED: Time = 90_000 * MS;
 /// Anti-entropy joins copies that diverged within this time.
 const REPAIRED: Time = 40_000 * MS;
+/// A node gives up a batch log that it cannot replay for ten minutes. A fault in the last of them may be the cause.
+const LOG_ENDS: [Time; 2] = [540_000 * MS, 601_000 * MS];
 /// Operations begin in bursts of this many, so that they meet.
 const BURST: u32 = 8;
 
@@ -45,6 +50,14 @@ enum RoundKind {
     Chaos,
     Calm,
     Fault,
+}
+
+/// Whether a fault has outlasted the batch log of an operation, which leaves half of a transaction (guarantees:
+/// "transaction under a fault"). Any node may keep that log.
+fn may_have_lost_its_log(evidence: &Evidence<'_>, began: Time, now: Time) -> bool {
+    let [from, to] = LOG_ENDS.map(|age| (began + age) / 1_000);
+    let is_cause = |span: &Span| span.condition != Condition::Noise && span.overlaps((from, to));
+    from < now / 1_000 && evidence.spans(&Holders::All).any(is_cause)
 }
 
 impl Cluster<'_> {
@@ -61,15 +74,11 @@ impl Cluster<'_> {
         if self.plan.config.transactions.in_chaos == 0 || self.has_failed() || !self.has_kept_all_writes() {
             return;
         }
-        // A log that was given up after ten minutes leaves half of its transaction (guarantees: "transaction under a
-        // fault").
-        if self.has_counted(|stats| stats.batch_logs_abandoned) {
-            return;
-        }
-        let has_evicted = self.has_counted(|stats| stats.evictions);
-        for key in 0..KINDS.len() {
-            let is_evictable = self.space_of(key).eviction;
-            self.transactions.round.keys[key].is_kept = !(is_evictable && has_evicted);
+        let evidence = Evidence::of(&self.recorded);
+        for op in &self.transactions.round.operations {
+            if may_have_lost_its_log(&evidence, op.began, self.at) {
+                op.writes.iter().for_each(|(key, _)| self.transactions.round.keys[*key].is_kept = false);
+            }
         }
         self.judge_round("transactions of the chaos were judged");
     }
@@ -77,12 +86,12 @@ impl Cluster<'_> {
     /// Runs the last rounds, if the mesh has fully recovered from the chaos.
     pub(crate) fn run_transaction_rounds(&mut self) {
         let plan = &self.plan.config.transactions;
-        let is_full = self.has_counted(|stats| stats.out_of_memory + stats.evictions);
-        if plan.in_rounds == 0 || self.has_failed() || is_full || !self.is_healthy() {
+        if plan.in_rounds == 0 || self.has_failed() || self.has_filled_a_shard() || !self.is_healthy() {
             return;
         }
         self.phase("transactions");
         self.network.calm();
+        self.record(Fact::Ended { condition: Condition::Noise, machine: None });
         // A frame with a long delay may still hold up its connection.
         self.run_until(self.at + 1_000 * MS);
         let stream = &mut Stream::new(self.plan.seed, Purpose::Transactions, 1);
@@ -130,6 +139,7 @@ impl Cluster<'_> {
         }
         let senders = &mut self.transactions;
         (senders.keys, senders.round) = (keys.into(), round);
+        (senders.began, senders.lone_steps) = (self.at, Vec::new());
         senders.planned.clear();
         senders.tasks.clear();
         let (spread, mut burst) = (stream.pick(&[2, 10, 30]) * MS, 0);
@@ -150,8 +160,7 @@ impl Cluster<'_> {
     }
 
     fn space_of(&self, key: usize) -> &NamespaceConfig {
-        let is_its = |space: &&NamespaceConfig| NamespaceId::of(&space.name) == self.transactions.keys[key].0;
-        self.plan.config.spaces.iter().find(is_its).expect("the key is in a namespace of the plan")
+        self.space_with(self.transactions.keys[key].0).expect("the key is in a namespace of the plan")
     }
 
     /// Runs until the condition holds, for at most `longest`. Returns whether it holds.
@@ -172,10 +181,6 @@ impl Cluster<'_> {
 
     fn live_shards(&self) -> impl Iterator<Item = &Shard> {
         self.live().into_iter().flat_map(|process| &self.processes[process as usize].shards)
-    }
-
-    fn has_counted(&self, counter: fn(&ShardStats) -> u64) -> bool {
-        self.live_shards().any(|shard| counter(&shard.stats()) > 0)
     }
 
     /// Whether all members are up and in sync, on one layout and with all namespaces of the plan.
@@ -205,24 +210,54 @@ impl Cluster<'_> {
                 self.fail_run(Invariant::L9, what)
             };
         }
-        let mut broken = self.read_and_judge();
-        if has_faults && broken.is_some() {
-            // A read returns the newest copy, which may lack concurrent effects until a repair joins them.
+        let diverged = (0..KINDS.len()).filter(|key| self.has_diverged(*key)).collect();
+        if self.read_and_judge(diverged).contains(&KnownFault::UnjoinedCopies) {
             self.run_until(self.at + REPAIRED);
-            broken = self.read_and_judge();
+            self.read_and_judge(Vec::new());
         }
-        match broken {
-            _ if self.has_failed() => {}
-            Some((invariant, what)) => self.fail_run(invariant, what),
-            None => self.observer.probe(probe),
+        if !self.has_failed() {
+            self.observer.probe(probe);
         }
     }
 
-    fn read_and_judge(&mut self) -> Option<(Invariant, String)> {
+    /// Reads all keys and judges the round. Returns the known faults that it has shown, which the run counts.
+    fn read_and_judge(&mut self, diverged: Vec<usize>) -> Vec<KnownFault> {
         self.transactions.round.operations.retain(|operation| operation.class != Class::FinalRead);
         (0..KINDS.len()).for_each(|key| self.schedule_operation(self.at, Program::FinalRead(key)));
         self.wait_for_operations();
-        self.transactions.round.judge()
+        if self.has_failed() {
+            return Vec::new();
+        }
+        let (evidence, began, mut faults) = (Evidence::of(&self.recorded), self.transactions.began / 1_000, Vec::new());
+        for (key, (namespace, name)) in self.transactions.keys.iter().enumerate() {
+            let space = self.space_of(key);
+            let owners = Holders::These(self.owning_machines(space.n, self.hasher.hash(*namespace, name)).collect());
+            let spans = evidence.spans(&owners).filter(|span| span.until >= began);
+            faults.extend(spans.map(|span| (key, span.from * 1_000, span.until.saturating_mul(1_000))));
+            // Eviction takes single keys of a transaction (guarantees: "transaction under a fault").
+            if space.eviction && evidence.was_evicted(&space.name, &String::from_utf8_lossy(name), (began, u64::MAX)) {
+                self.transactions.round.keys[key].is_kept = false;
+            }
+        }
+        let circumstances = Circumstances { faults, lone_steps: self.transactions.lone_steps.clone(), diverged };
+        let known = circumstances.judge(&self.transactions.round).unwrap_or_else(|(invariant, what)| {
+            self.fail_run(invariant, what);
+            Vec::new()
+        });
+        known.iter().for_each(|fault| self.observer.probe(fault.probe()));
+        known
+    }
+
+    /// Whether the live owners of a key hold different versions of it.
+    fn has_diverged(&self, key: usize) -> bool {
+        let ((namespace, name), live) = (&self.transactions.keys[key], self.live());
+        let Some(ring) = live.iter().find_map(|it| self.processes[*it as usize].view.ring.as_ref()) else {
+            return false;
+        };
+        let hash = self.hasher.hash(*namespace, name);
+        let copies = self.copies_of(ring, &live, (self.space_of(key).n, hash.partition(ring.partitions())));
+        let versions = copies.iter().map(|copy| copy.held.iter().find(|it| it.hash == hash).map(|it| it.version));
+        versions.collect::<BTreeSet<_>>().len() > 1
     }
 
     /// Starts the aimed fault if this step from machine `from` to machine `to` is its target. Returns whether the fault
@@ -277,14 +312,11 @@ impl Cluster<'_> {
         }
     }
 
-    /// An owner has answered a step without any other. That is a network partition to it, and sloppy quorums commit on
-    /// both sides (guarantees: "sloppy quorum").
-    pub(super) fn on_lone_answer(&mut self, key: &Key) {
-        let Some(key) = self.transactions.keys.iter().position(|known| known == key) else { return };
-        if self.transactions.victim.is_some() && self.transactions.round.keys[key].is_isolated {
-            self.transactions.round.keys[key].is_isolated = false;
-            self.observer.probe("a sloppy quorum of one owner suspended isolation");
-        }
+    /// An owner has answered a step of a task without any other owner.
+    pub(super) fn on_lone_answer(&mut self, task: u64, key: &Key) {
+        let senders = &mut self.transactions;
+        let (task, key) = (senders.tasks.get(&task), senders.keys.iter().position(|known| known == key));
+        senders.lone_steps.extend(task.map(|task| task.id).zip(key));
     }
 
     /// Exempts a key from the checks if its quorums cannot tolerate this fault of `process` (guarantees: "weak
@@ -304,5 +336,20 @@ impl Cluster<'_> {
             let rules = &mut self.transactions.round.keys[key];
             (rules.is_kept, rules.is_isolated) = (is_kept, is_kept && has_quorums && kind != AimedKind::Isolate);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::sample::fact;
+
+    #[test]
+    fn only_a_fault_of_ten_minutes_ends_a_batch_log() {
+        let with = |seconds: u64| {
+            let cut = Fact::Began { condition: Condition::Fault, machine: Some(0), until: Some(seconds * 1_000_000) };
+            may_have_lost_its_log(&Evidence::of(&[fact(0, cut)]), MS, 900_000 * MS)
+        };
+        assert_eq!((with(120), with(590)), (false, true));
     }
 }

@@ -21,6 +21,7 @@ use meshwork_core::{
     namespace::Mode,
     value::{Hlc, Version},
 };
+use meshwork_sim::record::facts::{self, Fact};
 use meshwork_sim::record::history::{Complete, Event, History, Invoke, Op};
 use std::{
     collections::BTreeMap,
@@ -53,12 +54,12 @@ fn killed_and_started_again_in_turn_nodes_tell_nothing_that_was_not_so() {
         traffic.must_serve(Mode::Strict, &others(number));
         mesh.kill(number);
         traffic.wait_for_ops(200);
-        let process = ALL.len() + number;
-        traffic.recorder().fault(format!("start of p{process} on machine {number} as node-{number}"));
+        let machine = u16::try_from(number).expect("machines are few");
+        traffic.recorder().fact(Fact::began(facts::Condition::MemoryLost, machine));
         mesh.revive(number);
         // As the README has it: the next one goes down when the mesh says that it may.
         mesh.cli_at(number, &["check", "rollout", "--wait", "180s"]).done();
-        traffic.recorder().fault(format!("ready is p{process}"));
+        traffic.recorder().fact(Fact::Ready { machine });
         traffic.must_serve(Mode::Strict, &ALL);
         traffic.must_serve(Mode::Sloppy, &ALL);
         traffic.wait_for_ops(200);
@@ -231,7 +232,7 @@ fn altered(history: &History, lie: Lie) -> History {
             lie(event, invoke)
         }
         Event::Invoke(_) | Event::Fault { .. } | Event::Founded { .. } => false,
-        Event::Flush { .. } | Event::Created { .. } | Event::Phase { .. } => false,
+        Event::Flush { .. } | Event::Created { .. } | Event::Fact { .. } | Event::Phase { .. } => false,
     });
     assert!(changed, "there was nothing to lie about");
     history
@@ -248,7 +249,7 @@ fn reply<'a>(
         Event::Ok(complete) if invoke.f == f && fits(complete) => Some(complete),
         Event::Ok(_) | Event::Fail(_) | Event::Maybe(_) => None,
         Event::Invoke(_) | Event::Fault { .. } | Event::Founded { .. } => None,
-        Event::Flush { .. } | Event::Created { .. } | Event::Phase { .. } => None,
+        Event::Flush { .. } | Event::Created { .. } | Event::Fact { .. } | Event::Phase { .. } => None,
     }
 }
 

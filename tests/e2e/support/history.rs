@@ -9,6 +9,7 @@
 
 use meshwork_core::value::Hlc;
 use meshwork_sim::checkers::{CHECKERS, Finding, Verdict};
+use meshwork_sim::record::facts::{Condition, Fact};
 use meshwork_sim::record::history::{Complete, Event, HISTORY_VERSION, Header, History, Invoke, Outcome, SpaceRules};
 use std::{
     path::PathBuf,
@@ -46,7 +47,9 @@ impl Recorder {
             epoch_ms: u64::try_from(wall.as_millis()).expect("fits"),
         };
         let (next, done) = (AtomicU64::new(1), AtomicU64::new(0));
-        Self { header, started: Instant::now(), events: Mutex::new(Vec::new()), next, done }
+        // The test does not control the scheduler, which may delay any node at any time.
+        let noise = Event::Fact { t: 0, fact: Fact::began_everywhere(Condition::Noise) };
+        Self { header, started: Instant::now(), events: Mutex::new(vec![noise]), next, done }
     }
 
     fn events(&self) -> MutexGuard<'_, Vec<Event>> {
@@ -75,8 +78,12 @@ impl Recorder {
         self.done.fetch_add(u64::from(outcome == Outcome::Ok), Ordering::Relaxed);
     }
 
-    /// A fault began or ended. Checkers know two texts for a process that starts without its predecessor's data: `start
-    /// of P on machine M`, and `ready is P` once it has the data again.
+    /// Records a fact that checkers rely on.
+    pub(crate) fn fact(&self, fact: Fact) {
+        self.record(|t| Event::Fact { t, fact });
+    }
+
+    /// Describes a fault for the reader of the history.
     pub(crate) fn fault(&self, what: impl Into<String>) {
         let what = what.into();
         self.record(|t| Event::Fault { t, what });
@@ -182,7 +189,7 @@ fn around(history: &History, judgement: &Judgement) -> String {
         Event::Invoke(invoke) => named.contains(&invoke.op),
         Event::Ok(complete) | Event::Fail(complete) | Event::Maybe(complete) => named.contains(&complete.op),
         Event::Fault { .. } | Event::Founded { .. } | Event::Phase { .. } => !named.is_empty(),
-        Event::Flush { .. } | Event::Created { .. } => !named.is_empty(),
+        Event::Flush { .. } | Event::Created { .. } | Event::Fact { .. } => !named.is_empty(),
     };
     let lines = history.events.iter().filter(of).map(|event| serde_json::to_string(event).expect("JSON has it all"));
     lines.collect::<Vec<_>>().join("\n")
