@@ -64,6 +64,8 @@ pub enum Purpose {
     Leases = 34,
     /// The namespaces with volatile eviction, and the expiries of their writes.
     Volatile = 35,
+    /// The mesh, the fault and the races of mix F29.
+    Races = 36,
 }
 
 /// One draw: 64 uniform bits, the same for the same seed, purpose and key.

@@ -6,6 +6,7 @@
 //!   `flushes`, `bounds`, `hints`, `layout`, `leases`, `tier` and `set_aside`.
 //! - `convergence` and `tombstone_gc` compare the contents of replicas.
 //! - `transactions` judges the record of a round of transactions.
+//! - `linearizability` judges the replies to Redis commands, simulated or from real processes.
 //! - `load` judges the failed requests and the bytes of bursts.
 //! - `regions` judges the clients and links of several meshes.
 //!
@@ -25,6 +26,7 @@ pub mod healing;
 pub mod hints;
 pub mod layout;
 pub mod leases;
+pub mod linearizability;
 pub mod load;
 pub mod observer;
 pub mod overload;
@@ -120,6 +122,8 @@ pub enum Invariant {
     S41,
     /// A leased read misses no acknowledged write that a quorum read must see.
     S42,
+    /// With default settings and at most one faulty node, clients get only replies that one Redis could give.
+    S43(linearizability::Anomaly),
     /// All live owners of a key get the newest version.
     L1,
     /// Repairs and hints stop once the owners agree.
@@ -188,6 +192,7 @@ impl Invariant {
             Self::S40 => "S40 healing-safe",
             Self::S41 => "S41 sets-aside",
             Self::S42 => "S42 leased-visible",
+            Self::S43(anomaly) => anomaly.words(),
             Self::L1 => "L1 converges",
             Self::L2 => "L2 quiesces",
             Self::L3 => "L3 garbage-goes",
@@ -255,7 +260,8 @@ impl Invariant {
             | Self::S39
             | Self::S40
             | Self::S41
-            | Self::S42 => 11,
+            | Self::S42
+            | Self::S43(_) => 11,
         }
     }
 }

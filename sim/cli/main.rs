@@ -1,10 +1,12 @@
 //! The simulator's command line: run seeds, replay one, judge a history, prove determinism.
 //!
-//! Exit codes: 0 clean, 2 usage, 10 crash, 11 safety, 12 liveness, 13 unknown or missed class, 14 not deterministic.
+//! Exit codes: 0 clean, 2 usage, 10 crash, 11 safety, 12 liveness, 13 unknown or missed class, 14 not deterministic,
+//! 15 an expected failure did not happen.
 #![forbid(unsafe_code)]
 
 mod canaries;
 mod determinism;
+mod expected;
 mod failure;
 mod scale;
 
@@ -73,6 +75,8 @@ enum Command {
         #[arg(long)]
         html: Option<PathBuf>,
     },
+    /// Run mix F29, and compare its failures with the list of expected ones.
+    Expected(expected::ExpectedArgs),
     /// Judge a history.
     Check {
         /// JSON lines, of the simulator or of real processes.
@@ -199,6 +203,7 @@ fn main() -> ExitCode {
             run(Seeds { from, count: seeds, jobs, mix, failures_max: failures.max(1) }, shrink)
         }
         Command::Replay { of, log, history, html } => replay(&of, log, history.as_ref(), html.as_ref()),
+        Command::Expected(args) => expected::run(&args),
         Command::Check { history, only } => check(&history, &only),
         Command::Shrink { of, output, seconds } => {
             of.plan().and_then(|plan| failure::shrink_and_report(&plan, output, seconds))
@@ -288,7 +293,8 @@ fn replay(of: &PlanSource, log: Option<Log>, history: Option<&PathBuf>, html: Op
     for (checker, why) in &outcome.unknown {
         println!("unknown: {checker}: {why}");
     }
-    if let Some(finding) = outcome.findings.first() {
+    // Races are independent, so each of their findings counts.
+    for finding in outcome.findings.iter().take(if plan.config.races.is_some() { usize::MAX } else { 1 }) {
         failure::print_finding(plan.seed, of.mix, finding);
     }
     // One seed may leave a checker idle; one without any request proves nothing at all.

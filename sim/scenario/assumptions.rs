@@ -95,6 +95,7 @@ fn loses_memory(kind: &FaultKind) -> bool {
         | FaultKind::CrashAll
         | FaultKind::Damage { .. }
         | FaultKind::StoreDamage { .. }
+        | FaultKind::Restart { .. }
         | FaultKind::Rolling { .. }
         | FaultKind::Zone { .. } => true,
         FaultKind::Cut { .. }

@@ -74,6 +74,9 @@ pub struct Config {
     /// The settings and the steps of mix F27.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healing: Option<super::healing::Healing>,
+    /// The clients of mix F29.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub races: Option<super::defaults::Races>,
     /// Mutations of sets and counters during the chaos.
     #[serde(default)]
     pub edits: u32,
@@ -282,6 +285,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         has_tiny_transactions: Stream::new(seed, Purpose::LargeCollections, 1).chance(600),
         tier: None,
         healing: None,
+        races: None,
         edits: 0,
         queries: 0,
         has_leases: false,
@@ -372,7 +376,7 @@ fn clock(stream: &mut Stream, perfect: bool, beyond: bool) -> ClockOptions {
 fn weights(stream: &mut Stream, mix: Option<Mix>) -> Vec<u32> {
     use crate::scenario::nemesis::FaultClass;
     let lean: &[FaultClass] = match mix {
-        None | Some(Mix::F22 | Mix::F24 | Mix::F25 | Mix::F26 | Mix::F27 | Mix::F28) => &[],
+        None | Some(Mix::F22 | Mix::F24 | Mix::F25 | Mix::F26 | Mix::F27 | Mix::F28 | Mix::F29) => &[],
         Some(Mix::F2) => &[FaultClass::Crash],
         Some(Mix::F3) => &[FaultClass::Clone, FaultClass::CrashOld],
         Some(Mix::F4) => &[FaultClass::Cut, FaultClass::Isolate],

@@ -3,13 +3,15 @@
 //! A seed expands to a `config`, faults (`nemesis`) and operations (`workload`). `late_hints`, `mutations`, `tier`,
 //! `tombstone_gc` and `transactions` add special scenarios, and `assumptions` derives the guarantees that apply.
 //! `driver` chooses the optional calls of the core, `regions` draws plans of several meshes, `load` those of
-//! bursts, `healing` those of lost and replaced machines, and `leases` those of leased reads.
+//! bursts, `healing` those of lost and replaced machines, `leases` those of leased reads, and `defaults` those of
+//! the default settings.
 //!
 //! A plan is plain data, saved as JSON, so it outlives changes to the generator. A run is a function of its plan and of
 //! the code. Draws during a run, such as message delays, are keyed by the plan's seed (see `rng`).
 
 pub mod assumptions;
 pub mod config;
+pub mod defaults;
 pub mod driver;
 pub mod healing;
 mod late_hints;
@@ -109,10 +111,12 @@ pub enum Mix {
     F27,
     /// F28: leased reads, under faults that last about as long as a lease. Such a seed is short.
     F28,
+    /// F29: the settings of `init`, racing clients, and at most one faulty node. Such a seed is short.
+    F29,
 }
 
 impl Mix {
-    /// The mixes that seeds choose by themselves. F17 and F21 to F28 have separate draws.
+    /// The mixes that seeds choose by themselves. F17 and F21 to F29 have separate draws.
     pub const ALL: [Self; 12] = [
         Self::F2,
         Self::F3,
@@ -144,6 +148,7 @@ impl Mix {
                 Self::F26,
                 Self::F27,
                 Self::F28,
+                Self::F29,
             ])
         };
         let all: Vec<String> = mixes().map(|mix| format!("{mix:?}")).collect();
@@ -163,6 +168,9 @@ impl Plan {
         let mut config = config::draw(seed, mix);
         if mix == Some(Mix::F25) {
             return regions::draw(seed, config);
+        }
+        if mix == Some(Mix::F29) {
+            return defaults::draw(seed, config);
         }
         if mix == Some(Mix::F28) {
             return leases::draw(seed, config);
@@ -319,7 +327,7 @@ mod tests {
     #[test]
     fn a_plan_survives_its_json() {
         for seed in 0..50 {
-            for plan in [None, Some(Mix::F25)].map(|mix| Plan::of_seed(seed, mix)) {
+            for plan in [None, Some(Mix::F25), Some(Mix::F29)].map(|mix| Plan::of_seed(seed, mix)) {
                 assert_eq!(Plan::from_json(&plan.to_json()), Ok(plan));
             }
         }

@@ -107,6 +107,11 @@ pub enum FaultKind {
         /// The machine whose disk is copied.
         machine: u16,
     },
+    /// A process stops gracefully, and starts again.
+    Restart {
+        /// The machine.
+        machine: u16,
+    },
     /// Every node is restarted, one after the other.
     Rolling {
         /// Time between two restarts.
@@ -300,7 +305,7 @@ impl FaultKind {
             Self::Wipe { .. } => FaultClass::Wipe,
             Self::CrashOld { .. } => FaultClass::CrashOld,
             Self::Clone { .. } => FaultClass::Clone,
-            Self::Rolling { .. } => FaultClass::Rolling,
+            Self::Restart { .. } | Self::Rolling { .. } => FaultClass::Rolling,
             Self::Zone { .. } => FaultClass::Zone,
             Self::ClockJump { .. } => FaultClass::ClockJump,
             Self::ClockFreeze { .. } => FaultClass::ClockFreeze,
@@ -336,6 +341,7 @@ impl FaultKind {
             | Self::Slow { machine, .. }
             | Self::Pause { machine }
             | Self::Crash { machine }
+            | Self::Restart { machine }
             | Self::Wipe { machine }
             | Self::CrashOld { machine }
             | Self::Clone { machine }

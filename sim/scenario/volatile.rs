@@ -13,10 +13,10 @@ const DAY_MS: u64 = 86_400_000;
 /// A write of this size is there to fill the memory.
 const FILLING_BYTES: u32 = 2_000;
 
-/// Converts the plans of one seed in three. Mixes F26 and F27 write without expiries, so they stay as they are.
+/// Converts the plans of one seed in three. Mixes F26, F27 and F29 write without expiries, so they stay as they are.
 pub(super) fn convert(mut plan: Plan) -> Plan {
     let stream = &mut Stream::new(plan.seed, Purpose::Volatile, 0);
-    if !stream.chance(333) || matches!(plan.config.mix, Some(Mix::F26 | Mix::F27)) {
+    if !stream.chance(333) || matches!(plan.config.mix, Some(Mix::F26 | Mix::F27 | Mix::F29)) {
         return plan;
     }
     let collects_early = stream.chance(500);

@@ -69,6 +69,8 @@ pub struct Totals {
     pub unknown: BTreeMap<&'static str, u64>,
     /// Failures: seed, first finding.
     pub failures: Vec<(u64, Finding)>,
+    /// All findings of each seed.
+    pub findings: BTreeMap<u64, Vec<Finding>>,
 }
 
 /// Which seeds to run.
@@ -141,7 +143,10 @@ impl Totals {
         }
         let outcome = match outcome {
             Ok(outcome) => outcome,
-            Err(finding) => return Some(finding),
+            Err(finding) => {
+                self.findings.insert(plan.seed, vec![finding.clone()]);
+                return Some(finding);
+            }
         };
         self.events += outcome.events;
         self.virtual_ms += outcome.virtual_ms;
@@ -161,7 +166,7 @@ impl Totals {
         for (name, _) in outcome.unknown {
             *self.unknown.entry(name).or_insert(0) += 1;
         }
-        outcome.findings.into_iter().next()
+        self.findings.entry(plan.seed).or_insert(outcome.findings).first().cloned()
     }
 
     /// The exit code of the worst finding.

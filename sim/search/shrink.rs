@@ -32,6 +32,10 @@ pub fn shrink(plan: &Plan, go_on: &mut dyn FnMut() -> bool) -> Option<(Plan, Fin
         shrinker.regions();
         return Some((shrinker.best, shrinker.finding, shrinker.runs));
     }
+    if plan.config.races.is_some() {
+        shrinker.races();
+        return Some((shrinker.best, shrinker.finding, shrinker.runs));
+    }
     for _ in 0..2 {
         let before = size(&shrinker.best);
         shrinker.list(|plan| plan.faults.clone(), |plan, faults| plan.faults = faults);
@@ -144,6 +148,19 @@ impl Shrinker<'_> {
             );
         }
         self.end_chaos_early();
+    }
+
+    /// Shrinks a plan of mix F29. The mesh keeps its settings.
+    fn races(&mut self) {
+        let races = |plan: &Plan| plan.config.races.iter().flat_map(|races| races.all.clone()).collect::<Vec<_>>();
+        self.list(races, |plan, all| plan.config.races.iter_mut().for_each(|races| races.all.clone_from(&all)));
+        self.list(|plan| plan.faults.clone(), |plan, faults| plan.faults = faults);
+        for nth in 0..races(&self.best).len() {
+            self.list(
+                |plan| races(plan).swap_remove(nth).steps,
+                |plan, steps| plan.config.races.iter_mut().for_each(|races| races.all[nth].steps.clone_from(&steps)),
+            );
+        }
     }
 
     fn end_chaos_early(&mut self) {

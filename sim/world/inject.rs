@@ -155,6 +155,11 @@ impl Cluster<'_> {
                     .count();
                 self.kill(self.plan.config.nodes + clones as u16);
             }
+            (FaultKind::Restart { machine }, Step::Begin) => {
+                if let Some(process) = self.machines[usize::from(*machine)].process {
+                    self.continue_stop(index, process);
+                }
+            }
             (FaultKind::Rolling { each_ms }, Step::Begin | Step::Turn(_)) => {
                 let nth = if let Step::Turn(nth) = step { nth } else { 0 };
                 if nth < self.plan.config.nodes {

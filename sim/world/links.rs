@@ -226,8 +226,9 @@ impl Cluster<'_> {
         let is_outdated = |old: u32| remote(old) < remote(link) && !self.processes[remote(old) as usize].alive;
         let links = self.processes[site.process as usize].links.iter();
         let to_node = links.filter(|((node, _, own), _)| (*node, *own) == (peer.node, site.shard));
-        let ends_at_once =
-            self.plan.config.healing.is_some() || needs_time_from_peers(&self.plan.config, &self.plan.faults);
+        let ends_at_once = self.plan.config.healing.is_some()
+            || self.plan.config.races.is_some()
+            || needs_time_from_peers(&self.plan.config, &self.plan.faults);
         let outdated: Vec<u32> = to_node.map(|(_, old)| *old).filter(|old| ends_at_once && is_outdated(*old)).collect();
         let links = &mut self.processes[site.process as usize].links;
         links.retain(|_, old| !outdated.contains(old));

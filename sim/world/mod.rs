@@ -604,6 +604,9 @@ impl<'p> Cluster<'p> {
             settings.healing.remove_after = healing.remove_after_ms.map(Duration::from_millis);
             settings.healing.when_cut_off = if healing.fences { WhenCutOff::Fence } else { WhenCutOff::Serve };
         }
+        if config.races.is_some() {
+            settings.healing = crate::scenario::defaults::healing();
+        }
         // The policy needs a feature, which a mesh has from its founding.
         settings.founding = config.spaces.iter().any(|space| space.volatile).then(|| Founding {
             defaults: MeshDefaults::fitting(config.memory),
@@ -634,7 +637,7 @@ impl<'p> Cluster<'p> {
         if config.collects_early {
             started.shards.iter_mut().for_each(|shard| shard.set_garbage_max(0));
         }
-        if config.has_leases {
+        if config.has_leases && config.races.as_ref().is_none_or(|races| races.is_busy) {
             started.shards.iter_mut().for_each(Shard::lease_eagerly);
         }
         if config.driver.predicts {

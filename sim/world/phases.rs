@@ -101,6 +101,11 @@ pub fn run(plan: &Plan, recording: &Recording) -> RunOutcome {
         cluster.run_healing(healing);
         return cluster.outcome();
     }
+    if let Some(races) = &plan.config.races {
+        cluster.run_until(cluster.at + SETTLED);
+        cluster.run_races(races);
+        return cluster.outcome();
+    }
     cluster.chaos();
     if plan.config.mix == Some(Mix::F28) {
         cluster.heal();

@@ -8,13 +8,16 @@ use super::{FIRST, Input};
 use crate::rng::{Purpose, Stream, below, draw};
 use crate::time::{MS, Time};
 use crate::world::Cluster;
-use bytes::Bytes;
+use crate::world::clients::link_of;
+use bytes::{Bytes, BytesMut};
 use meshwork_core::{
     id::NodeId,
     retry,
     transaction::{CallError, RETRY_WHEN_UNLOCKED, Response, step},
     value::Version,
-    wire::{Consistency, Op, Quorum, Reply, ReplyBody, Request, RequestOptions, Status, frame::Decoder},
+    wire::{
+        Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, RequestOptions, Status, frame::Decoder, port,
+    },
 };
 use std::time::Duration;
 
@@ -83,8 +86,25 @@ impl Cluster<'_> {
     fn queue_attempt(&mut self, open: OpenCall, pause: Time) {
         let (id, sender) = (FIRST + self.transactions.requests, open.sender);
         self.transactions.requests += 1;
+        if open.call.takes_port && open.attempts == 0 {
+            return self.submit_to_port(id, open);
+        }
         self.transactions.calls.insert(id, open);
         self.push_input(self.at + pause, Some(sender), Input::Send(id));
+    }
+
+    /// Hands an attempt to the sender's node as the Redis port does: without a delay, and without a timeout.
+    fn submit_to_port(&mut self, id: u64, open: OpenCall) {
+        let (sender, op, mut frame) = (open.sender, open.call.payload.op(), BytesMut::new());
+        let deadline = retry::deadline(self.mesh_time(sender), Duration::from_millis(port::WRITE_MS.into()));
+        let options =
+            RequestOptions { deadline: op.writes().then_some(deadline), embedded: true, ..Default::default() };
+        let deadline_ms = if op.writes() { port::WRITE_REPLY_MS } else { port::READ_MS };
+        let (consistency, (namespace, key)) = (Consistency::default(), &open.call.key);
+        Request { id, deadline_ms, sent: 0, consistency, namespace: *namespace, key, op, vote: None, options }
+            .encode(&mut frame);
+        self.transactions.calls.insert(id, open);
+        self.on_request(sender, link_of(CLIENT, 0, sender), &frame);
     }
 
     /// Whether the next attempt goes to the port of the sender's own node, as a gateway's first attempt does.
@@ -105,7 +125,8 @@ impl Cluster<'_> {
         let live: Vec<NodeId> = owners.filter(|owner| owner.up || owner.node == view.me).map(|it| it.node).collect();
         let is_decided = match &call.payload {
             Payload::Step(bytes) => step::is_decided(bytes),
-            payload => matches!(payload, Payload::Mutation(_)),
+            Payload::Write { condition, .. } => *condition != Condition::Always,
+            payload => matches!(payload, Payload::Mutation(_) | Payload::Touch(_)),
         };
         let nearest = || live.iter().position(|owner| *owner == view.me).unwrap_or((id - FIRST) as usize);
         let first = if is_decided { 0 } else { nearest() };
@@ -142,6 +163,7 @@ impl Cluster<'_> {
             vote: None,
             options: RequestOptions {
                 deadline: (op != Op::Get).then_some(deadline),
+                derived: matches!(op, Op::Put { condition: Condition::IfVersion(_), .. }),
                 embedded,
                 ..RequestOptions::default()
             },
@@ -170,7 +192,10 @@ impl Cluster<'_> {
             ReplyBody::Empty | ReplyBody::Text(_) => (Version::ZERO, Bytes::new()),
         };
         let Some(open) = self.transactions.calls.remove(&id) else { return };
-        let response = Response { is_conflict: reply.status == Status::Conflict, body, acks: reply.worth.acks };
+        // A write that finds no value has not met its condition.
+        let is_write = matches!(open.call.payload, Payload::Write { .. } | Payload::Touch(_));
+        let is_conflict = reply.status == Status::Conflict || is_write && reply.status == Status::NotFound;
+        let response = Response { is_conflict, body, acks: reply.worth.acks };
         let is_step = matches!(open.call.payload, Payload::Step(_));
         if is_step && reply.worth.sloppy && reply.worth.acks - reply.worth.fallbacks <= 1 {
             self.on_lone_answer(open.origin.0, &open.call.key);

@@ -25,6 +25,13 @@ pub(super) enum Payload {
         from_all: bool,
     },
     Put(Bytes),
+    /// A put, or without a value a delete.
+    Write {
+        value: Option<Bytes>,
+        ttl: Ttl,
+        condition: Condition,
+    },
+    Touch(Ttl),
     Mutation(Vec<u8>),
 }
 
@@ -34,6 +41,9 @@ impl Payload {
             Self::Step(step) => Op::Transact { step },
             Self::Get { .. } => Op::Get,
             Self::Put(value) => Op::Put { value, ttl: Ttl::Never, condition: Condition::Always },
+            Self::Write { value: Some(value), ttl, condition } => Op::Put { value, ttl: *ttl, condition: *condition },
+            Self::Write { value: None, condition, .. } => Op::Delete { condition: *condition },
+            Self::Touch(ttl) => Op::Touch { ttl: *ttl },
             Self::Mutation(mutation) => Op::of_mutation(mutation, Ttl::Never),
         }
     }
@@ -48,11 +58,13 @@ pub(super) struct Call {
     pub(super) node: Option<NodeId>,
     /// On the sender's clock, in milliseconds.
     pub(super) deadline: u64,
+    /// See `Mailbox::takes_port`.
+    pub(super) takes_port: bool,
 }
 
 impl From<transaction::Call<NodeId>> for Call {
     fn from(transaction::Call { key, step, node, deadline }: transaction::Call<NodeId>) -> Self {
-        Self { key, payload: Payload::Step(step), node, deadline }
+        Self { key, payload: Payload::Step(step), node, deadline, takes_port: false }
     }
 }
 
@@ -72,6 +84,8 @@ pub(super) struct Mailbox {
     pub(super) calls: u64,
     /// The program wants a poll after so many milliseconds.
     pub(super) sleeps: Option<u64>,
+    /// The first attempt of each call goes to the sender's node at once, as those of the Redis port do.
+    pub(super) takes_port: bool,
     /// The program's record. It is complete before each commit, because the sender may die there.
     pub(super) operation: Operation,
 }
@@ -84,7 +98,8 @@ impl SimHost {
     fn post(&self, call: Call) -> u64 {
         let mailbox = &mut *self.0.borrow_mut();
         mailbox.calls += 1;
-        mailbox.outgoing.push((mailbox.calls, call));
+        let takes_port = mailbox.takes_port && call.node.is_none();
+        mailbox.outgoing.push((mailbox.calls, Call { takes_port, ..call }));
         mailbox.calls
     }
 
@@ -94,7 +109,23 @@ impl SimHost {
 
     /// Sends a call to an owner of its key.
     pub(super) async fn call(&self, key: &Key, payload: Payload, deadline: u64) -> CallResult {
-        self.result(self.post(Call { key: key.clone(), payload, node: None, deadline })).await
+        self.call_all([(key, payload)].into_iter(), deadline).await.remove(0)
+    }
+
+    /// Sends several such calls at once, and waits for all of them.
+    pub(super) async fn call_all(
+        &self,
+        calls: impl Iterator<Item = (&Key, Payload)>,
+        deadline: u64,
+    ) -> Vec<CallResult> {
+        let call =
+            |(key, payload): (&Key, _)| Call { key: key.clone(), payload, node: None, deadline, takes_port: false };
+        let numbers: Vec<u64> = calls.map(|it| self.post(call(it))).collect();
+        let mut results = Vec::new();
+        for number in numbers {
+            results.push(self.result(number).await);
+        }
+        results
     }
 
     /// The sender's estimate of the mesh's time.

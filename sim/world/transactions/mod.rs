@@ -5,13 +5,16 @@
 //! - `programs`: the operations
 //! - `host`, `calls`: their way to the nodes
 //! - `rounds`: when rounds run, their faults, and which guarantees `checkers::transactions` judges
+//! - `races`, `gateway`: the Redis requests of mix F29, which run as such futures too
 
 mod calls;
+mod gateway;
 mod host;
 mod programs;
+mod races;
 mod rounds;
 
-use crate::checkers::transactions::{Operation, OperationId, Outcome, Round};
+use crate::checkers::transactions::{Class, Operation, OperationId, Outcome, Round};
 use crate::rng::{Purpose, Stream};
 use crate::time::{MS, Time};
 use crate::world::{Cluster, Event, sessions};
@@ -36,6 +39,8 @@ pub(crate) const FIRST: u64 = sessions::FIRST + (1 << 55);
 pub(crate) enum Input {
     /// The operation with this number begins.
     Start(u64),
+    /// A client of a race sends its next request.
+    Request(races::ClientId),
     /// Its sleep ends.
     Wake(u64),
     /// The attempt with this request id is sent.
@@ -79,6 +84,7 @@ pub(crate) struct Senders {
     steps_to_fault: Option<u32>,
     /// The machine that the aimed fault has hit, and when that fault ends.
     victim: Option<(u16, Time)>,
+    races: races::RaceClients,
 }
 
 impl Cluster<'_> {
@@ -97,6 +103,7 @@ impl Cluster<'_> {
         });
         match input {
             Input::Start(number) => self.start_operation(number),
+            Input::Request(client) => self.start_request(client),
             Input::Wake(number) => self.poll_task(number),
             Input::Send(id) => self.send_attempt(id),
             Input::Reply(id, frame) => self.on_attempt_reply(id, &frame),
@@ -124,19 +131,9 @@ impl Cluster<'_> {
         if senders.is_empty() {
             return;
         }
-        let (sender, id) = (stream.pick(&senders), self.transactions.round.operations.len());
-        let (operation, running) = (Operation::new(program.class(), self.at), &self.processes[sender as usize]);
-        self.transactions.round.operations.push(operation.clone());
-        let host = SimHost(Rc::new(RefCell::new(Mailbox {
-            millis: 0,
-            wall: Default::default(),
-            view: Arc::clone(&running.view),
-            outgoing: Vec::new(),
-            results: BTreeMap::new(),
-            calls: 0,
-            sleeps: None,
-            operation,
-        })));
+        let sender = stream.pick(&senders);
+        let (host, id) = self.new_host(sender, program.class());
+        let running = &self.processes[sender as usize];
         let has_long_effects = running.view.is_on(Feature::LongEffects);
         let limits = match self.plan.config.has_tiny_transactions && !number.is_multiple_of(4) {
             true => Limits {
@@ -152,6 +149,25 @@ impl Cluster<'_> {
         let run = Run { host: host.clone(), keys, id, stream, process, limits };
         self.transactions.tasks.insert(number, Task { future: Box::pin(run.run(program)), host, sender, id });
         self.poll_task(number);
+    }
+
+    /// Adds an operation to the round. Returns its host in the process `sender`, and its id.
+    fn new_host(&mut self, sender: u32, class: Class) -> (SimHost, OperationId) {
+        let id = self.transactions.round.operations.len();
+        let (operation, running) = (Operation::new(class, self.at), &self.processes[sender as usize]);
+        self.transactions.round.operations.push(operation.clone());
+        let host = SimHost(Rc::new(RefCell::new(Mailbox {
+            millis: 0,
+            wall: Default::default(),
+            view: Arc::clone(&running.view),
+            outgoing: Vec::new(),
+            results: BTreeMap::new(),
+            calls: 0,
+            sleeps: None,
+            takes_port: false,
+            operation,
+        })));
+        (host, id)
     }
 
     /// Runs an operation until it waits or ends, and sends its new calls.
@@ -175,6 +191,9 @@ impl Cluster<'_> {
             self.transactions.tasks.insert(number, task);
             return;
         };
+        if self.end_request(number) {
+            return;
+        }
         let name = match outcome {
             Outcome::Done => "done in a round of transactions",
             Outcome::Refused(_) => "refused in a round of transactions",
@@ -188,7 +207,9 @@ impl Cluster<'_> {
     /// A process died, and its operations with it.
     pub(crate) fn on_sender_death(&mut self, process: u32) {
         self.transactions.calls.retain(|_, call| call.sender != process);
-        for (_, task) in self.transactions.tasks.extract_if(.., |_, task| task.sender == process) {
+        let tasks: Vec<_> = self.transactions.tasks.extract_if(.., |_, task| task.sender == process).collect();
+        for (number, task) in tasks {
+            self.end_request(number);
             let operation = task.host.0.borrow().operation.clone();
             if operation.writes.len() > 1 {
                 self.observer.probe("a sender died during a commit");

@@ -17,7 +17,7 @@ use meshwork_core::{
 use std::rc::Rc;
 
 /// The time of an operation with its repeats, as in the gateway.
-const TIME_MS: u64 = 5_000;
+pub(super) const TIME_MS: u64 = 5_000;
 
 /// The keys of each round, by index.
 pub(super) const KINDS: [KeyKind; 13] = {
@@ -120,7 +120,7 @@ fn id_of(element: &[u8]) -> OperationId {
 }
 
 /// The mutation that adds an element to a value of this kind.
-fn addition(kind: KeyKind, element: &[u8]) -> Mutation<'_> {
+pub(super) fn addition(kind: KeyKind, element: &[u8]) -> Mutation<'_> {
     if matches!(kind, KeyKind::List | KeyKind::Queue) {
         let push = ListChange::Push { end: End::Last, present: false, values: vec![element] };
         return Mutation { kind: Kind::List, change: MutationOp::List(push) };
@@ -140,7 +140,7 @@ impl Run {
             Program::PlainWrite => self.plain_write(deadline).await,
             Program::PlainRead(key) => self.plain_read(key, false, deadline).await,
             Program::FinalRead(key) => self.plain_read(key, true, deadline).await,
-            _ => self.transact(program, deadline).await,
+            _ => self.transact(async |attempt| attempt.run(program).await, deadline).await,
         };
         ended.err().unwrap_or(Outcome::Done)
     }
@@ -181,22 +181,30 @@ impl Run {
         Ok(())
     }
 
-    async fn transact(&mut self, program: Program, deadline: u64) -> Result<(), Outcome> {
+    /// Runs `program` until its drafts commit, and returns its last result.
+    pub(super) async fn transact<T>(
+        &mut self,
+        program: impl AsyncFn(&mut Attempt<'_>) -> Ran<T>,
+        deadline: u64,
+    ) -> Result<T, Outcome> {
         let mut transaction =
             Transaction::new(self.host.wall(), self.stream.bits(), self.process).with_limits(self.limits);
         loop {
             self.host.record(|operation| (operation.reads, operation.writes) = (Vec::new(), Vec::new()));
             let (transaction, stream) = (&mut transaction, self.stream.clone());
             let mut attempt = Attempt { run: self, transaction, stream, deadline, reads: vec![], writes: vec![] };
-            let ran = attempt.run(program).await;
+            let ran = program(&mut attempt).await;
             let Attempt { reads, writes, transaction, .. } = attempt;
-            if let Err(failed) = ran {
-                transaction.release(&self.host).await;
-                return Err(Outcome::Refused(failed.error));
-            }
+            let result = match ran {
+                Ok(result) => result,
+                Err(failed) => {
+                    transaction.release(&self.host).await;
+                    return Err(Outcome::Refused(failed.error));
+                }
+            };
             self.host.record(|operation| (operation.reads, operation.writes) = (reads, writes));
             match transaction.commit(&self.host, deadline).await {
-                Ok(Verdict::Committed { .. }) => return Ok(()),
+                Ok(Verdict::Committed { .. }) => return Ok(result),
                 Ok(Verdict::Rerun) => {}
                 Err(Abort::Unknown(error)) => return Err(Outcome::Unknown(error)),
                 Err(Abort::Lost) => return Err(Outcome::Unknown("the parts of an effect were lost".to_owned())),
@@ -207,7 +215,7 @@ impl Run {
 }
 
 /// One run of a transaction's program.
-struct Attempt<'a> {
+pub(super) struct Attempt<'a> {
     run: &'a Run,
     transaction: &'a mut Transaction,
     stream: Stream,
@@ -216,7 +224,7 @@ struct Attempt<'a> {
     writes: Vec<(usize, Change)>,
 }
 
-type Ran<T = ()> = Result<T, CallError<String>>;
+pub(super) type Ran<T = ()> = Result<T, CallError<String>>;
 
 const FITS: &str = "the values of the programs are small, and each key has one kind";
 
@@ -290,13 +298,13 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    async fn draft(&mut self, key: usize, access: Access) -> Ran<&mut Draft> {
+    pub(super) async fn draft(&mut self, key: usize, access: Access) -> Ran<&mut Draft> {
         self.open(key, access).await?;
         Ok(self.transaction.draft(&self.run.keys[key], access, || self.run.host.wall()).expect("the key is open"))
     }
 
     /// As `draft`, but an absent key may stay without a slot.
-    async fn look<T>(&mut self, key: usize, access: Access, look: impl FnOnce(&mut Draft) -> T) -> Ran<T> {
+    pub(super) async fn look<T>(&mut self, key: usize, access: Access, look: impl FnOnce(&mut Draft) -> T) -> Ran<T> {
         self.open(key, access).await?;
         let wall = || self.run.host.wall();
         Ok(self.transaction.with_draft(&self.run.keys[key], access, wall, look).expect("the key is open"))
@@ -326,7 +334,7 @@ impl Attempt<'_> {
         self.writes.iter().any(|(of, _)| *of == key)
     }
 
-    async fn mutate(&mut self, key: usize, mutation: &Mutation<'_>) -> Ran<MutationResult> {
+    pub(super) async fn mutate(&mut self, key: usize, mutation: &Mutation<'_>) -> Ran<MutationResult> {
         let draft = self.draft(key, Access::Read).await?;
         if !draft.needs_owner(mutation) {
             return Ok(draft.mutate(mutation, Ttl::Never).expect(FITS));
