@@ -1,9 +1,11 @@
-//! The promises of docs/design/guarantees.md as Redis clients see them, while nodes restart, join, die, pause and lose
-//! packets.
+//! The promises of docs/design/guarantees.md as Redis clients see them, while nodes restart, join and lose packets.
+//! `races` judges every reply while one node dies or pauses.
 //!
 //! Each disruption has a workload with keys of its own. Its history is judged when the mesh is in sync again, and once
 //! more at the end of the test, because a wrong value may need a repair to spread. `MESHWORK_LONG=1` disrupts each node
 //! in turn, and for longer. Network faults need root, `ip` and `nft`; without them their test is skipped.
+
+mod races;
 
 use crate::support::{
     mesh::{Mesh, Plan, tcp_port},
@@ -152,30 +154,6 @@ fn a_rolling_restart_and_a_join_fail_no_command_and_undo_no_write() {
         cluster.endpoints[node].wait_until_serving();
         workload.add_node(&cluster.endpoints[node]);
     });
-    cluster.verify_again();
-}
-
-/// With five nodes most commands go to a node other than the client's, and fallbacks take sloppy writes.
-#[test]
-#[ignore = "slow: bash .ci/run slow-tests"]
-fn a_paused_or_killed_node_undoes_no_write() {
-    let mut cluster = Cluster::start(5, None);
-    for node in cluster.victims() {
-        cluster.fault("pause", |cluster, workload| {
-            let process = cluster.mesh.nodes[node].process();
-            // The first pause meets links that have carried no request, so their delay is not known yet.
-            process.signal(libc::SIGSTOP);
-            workload.with_burst(|| workload.advance(4));
-            hold(workload, 5);
-            process.signal(libc::SIGCONT);
-        });
-        cluster.fault("kill", |cluster, workload| {
-            let mut process = cluster.mesh.nodes[node].process.take().expect("the node runs");
-            workload.with_burst(|| process.kill());
-            hold(workload, 5);
-            cluster.launch(node);
-        });
-    }
     cluster.verify_again();
 }
 

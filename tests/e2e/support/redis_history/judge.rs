@@ -1,6 +1,9 @@
 //! Judges the commands on one key against its final value, by the promises of docs/design/guarantees.md and
 //! docs/reference/redis.md.
 //!
+//! These rules are for network partitions, layout changes and upgrades. A mesh with one faulty node has the
+//! stricter checker in `sim/checkers/linearizability`.
+//!
 //! The rules assume that no entry is evicted or expires, and that at most one node at a time loses its memory.
 
 use super::{KeyKind, NIL, OLD_VALUE, Operation, Outcome};
