@@ -7,6 +7,7 @@ use crate::testing::{Call, CallResult, Rig, RigConfig};
 use crate::wire::client::{Status, Ttl};
 use crate::wire::inspect::{Inspection, ReplicaCopy};
 use crate::wire::peer::ReplicaState;
+use crate::wire::scan::Listing;
 use std::time::Duration;
 
 const DAY: Ttl = Ttl::Millis(86_400_000);
@@ -123,4 +124,24 @@ fn an_owner_that_has_evicted_a_collection_takes_it_back_whole_when_it_loses_its_
         let both = ["first", "second"].map(str::to_owned).into();
         assert_eq!(members(&call(&mut rig, node, Call::get("set").r(1))), both, "at {node}");
     }
+}
+
+/// A client lists a key if the newest version in the listings of its owners is a value.
+#[test]
+fn a_lasting_ghost_is_listed_below_its_own_value_and_above_the_replaced_one() {
+    let mut rig = rig(Ack::Mem);
+    let listed = |rig: &mut Rig, node: usize| {
+        let mut pages = (0..4).map(|partition| call(rig, node, Call::list("k", partition << 62, 10)).value.unwrap());
+        pages.find_map(|page| Listing::decode(&page).unwrap().keys.first().map(|it| (it.version, it.live))).unwrap()
+    };
+    assert_written(&call(&mut rig, A, Call::put("k", "old").w(3)));
+    let (replaced, _) = listed(&mut rig, A);
+    assert_written(&call(&mut rig, A, Call::put("k", "new").ttl(DAY).w(3)));
+    for number in 0..4_000 {
+        cache(&mut rig, A, number);
+        assert_eq!(call(&mut rig, A, Call::get("k").r(1)).status, Status::Ok);
+    }
+    let ((value, is_value_live), (ghost, is_ghost_live)) = (listed(&mut rig, A), listed(&mut rig, B));
+    assert_eq!((is_value_live, is_ghost_live), (true, false));
+    assert!(replaced < ghost && ghost < value, "{replaced}, {ghost}, {value}");
 }

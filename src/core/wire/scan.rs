@@ -22,7 +22,7 @@ pub struct ListedKey<'a> {
     pub hash: KeyHash,
     /// The key.
     pub key: &'a [u8],
-    /// The write that this node holds.
+    /// The write that this node holds. If its value was evicted, the version just below it.
     pub version: Version,
     /// Whether there is a value, and not a deletion or an expired one.
     pub live: bool,

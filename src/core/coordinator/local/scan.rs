@@ -5,11 +5,12 @@ use crate::context::Context;
 use crate::coordinator::admission::rules_in;
 use crate::coordinator::reply::{deliver, served_value};
 use crate::coordinator::request::{Refused, refused};
-use crate::id::{KeyHash, NamespaceId};
+use crate::id::{ActorId, KeyHash, NamespaceId};
 use crate::limits::CURSOR_BITS;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::storage::{Lookup, NamespaceSlot, Scanned};
+use crate::time::Wall;
 use crate::value::Version;
 use crate::value::field_expiry::visible_fields;
 use crate::wire::client::{Reply, ReplyBody, Request, Status};
@@ -54,6 +55,16 @@ fn inline_values<'a>(
     keys.iter().enumerate().filter_map(inline).collect()
 }
 
+/// A lasting ghost is stored as a tombstone, but other owners may still have its value. So it is listed just below its
+/// version: it hides the values that it has replaced, and not its own.
+fn listed_key<'a>(cx: &Context, held: &Scanned<'a>, wall: Wall) -> ListedKey<'a> {
+    let (hash, key, mut version, live) = (held.hash, held.key, held.entry.version, held.entry.is_live(wall));
+    if !live && matches!(cx.replica.peek(held.slot, hash, key), Lookup::Ghost(_)) {
+        version.actor = ActorId(version.actor.0.saturating_sub(1));
+    }
+    ListedKey { hash, key, version, live }
+}
+
 /// Scans from the hash `from` to the end of its partition, with the request's key as prefix. Lists the first `most`
 /// matching keys, including tombstones and expired values. If `most` is 0, it counts the live values.
 pub(in crate::coordinator) fn list(
@@ -86,8 +97,7 @@ pub(in crate::coordinator) fn list(
             let until = cursor_end(cx.replica.hash_after(start, records));
             cx.replica.scan_range(start..=until, |held| {
                 if is_asked_for(&held) {
-                    let Scanned { hash, key, entry, .. } = held;
-                    keys.push(ListedKey { hash, key, version: entry.version, live: entry.is_live(wall) });
+                    keys.push(listed_key(cx, &held, wall));
                 }
             });
             next = (keys.len() < most && until < end).then(|| KeyHash(until.0 + 1));

@@ -103,6 +103,28 @@ fn a_queue_on_disk_survives_a_cache_and_a_restart() {
     queue_survives_a_cache(mesh, "db1", 1);
 }
 
+/// The keys get their expiry afterwards, so each evicted copy leaves a lasting ghost.
+#[test]
+fn a_scan_and_a_backup_have_the_keys_that_only_one_owner_has_evicted() {
+    const COUNT: usize = 800;
+    let mut mesh = Mesh::planned(plan(3, 1));
+    let mut small = mesh.serve(2);
+    small.args(["--set", "memory.limit=16MiB"]);
+    mesh.launch_as(2, small);
+    (0..2).for_each(|node| mesh.launch(node));
+    mesh.settle();
+    let (mut client, value) = (redis(&mesh, 0), "c".repeat(20_000));
+    for number in 0..COUNT {
+        expect(&mut client, &format!("SET key:{number} {value}"), "+OK");
+        expect(&mut client, &format!("EXPIRE key:{number} 3600"), ":1");
+    }
+    wait_until("the small node to evict", || {
+        mesh.nodes[2].status().is_ok_and(|status| status["stats"]["evictions"].as_u64() > Some(100))
+    });
+    assert_eq!(client.ask("KEYS key:*").matches("key:").count(), COUNT);
+    assert_eq!(operate(&mesh, "backup default all.backup -o json").done().json()["entries"], COUNT);
+}
+
 #[test]
 fn writes_fail_when_only_keys_without_an_expiry_are_left() {
     let mesh = Mesh::start(Plan { nodes: 1, ..mesh_plan() });
