@@ -6,7 +6,7 @@ use crate::support::{
     resp::Client,
     wait::{LIMIT, wait_for, wait_until},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const KEYS: usize = 24;
 const JOBS: usize = 150;
@@ -34,13 +34,42 @@ fn write_kept(client: &mut Client, name: &str) {
     }
 }
 
+/// The copies of a key at the nodes that have answered. The look counts as no use of the key.
+fn copies_of(mesh: &Mesh, namespace: &str, key: &str) -> Result<Vec<Value>, String> {
+    let explained = mesh.admin(&["explain", key, "-n", namespace, "-o", "json"]).out;
+    let report: Value = serde_json::from_str(&explained).map_err(|error| error.to_string())?;
+    Ok(report["copies"].as_array().into_iter().flatten().map(|it| it["copy"].clone()).collect())
+}
+
 /// Waits until all three owners hold the value of a key.
 fn wait_for_copies(mesh: &Mesh, namespace: &str, key: &str) {
     wait_for(LIMIT, &format!("three copies of {key}"), || {
-        let explained = mesh.admin(&["explain", key, "-n", namespace, "-o", "json"]).out;
-        let report: Value = serde_json::from_str(&explained).map_err(|error| error.to_string())?;
-        let copies = report["copies"].as_array().into_iter().flatten().filter(|it| it["copy"]["held"] == "value");
-        if copies.count() == 3 { Ok(()) } else { Err(explained) }
+        let copies = copies_of(mesh, namespace, key)?;
+        if copies.iter().filter(|copy| copy["held"] == "value").count() == 3 {
+            Ok(())
+        } else {
+            Err(format!("{copies:?}"))
+        }
+    });
+}
+
+/// Writes popular keys until no node has a value or a hint of `key`.
+///
+/// A replayed hint can find a ghost of its key, and then enters the main queue of S3-FIFO. Only keys that are used
+/// twice displace it there, and `flood` writes few of those.
+fn displace(mesh: &Mesh, namespace: &str, clients: &mut [Client], key: &str) {
+    let (mut numbers, value) = (0.., "p".repeat(20_000));
+    wait_for(3 * LIMIT, &format!("{key} to be evicted"), || {
+        let copies = copies_of(mesh, namespace, key)?;
+        if copies.iter().all(|copy| copy["held"] != "value" && copy["hints"] == json!([])) {
+            return Ok(());
+        }
+        for number in numbers.by_ref().take(200) {
+            for value in ["short", value.as_str()] {
+                expect(&mut clients[number % 4], &format!("SET popular:{key}:{number} {value} EX 3600"), "+OK");
+            }
+        }
+        Err(format!("{copies:?}"))
     });
 }
 
@@ -72,6 +101,8 @@ fn queue_survives_a_cache(mut mesh: Mesh, namespace: &str, database: u8) {
     mesh.revive(3);
     let mut clients = connect(&mesh, 0..4);
     flood(&mut clients, "second");
+    let cached = ["first:0", "first:1", "first:2", "first:3", "cached-list"];
+    cached.iter().for_each(|key| displace(&mesh, namespace, &mut clients, key));
 
     for number in 0..KEYS {
         for key in ["before", "missed"].map(|name| format!("{name}:{number}")) {
@@ -81,7 +112,7 @@ fn queue_survives_a_cache(mut mesh: Mesh, namespace: &str, database: u8) {
     }
     wait_for_copies(&mesh, namespace, "queue");
     clients.iter_mut().for_each(|client| expect(client, "LRANGE queue 0 -1", &jobs));
-    expect(&mut clients[0], "EXISTS first:0 first:1 first:2 first:3 cached-list", ":0");
+    expect(&mut clients[0], &format!("EXISTS {}", cached.join(" ")), ":0");
 }
 
 fn mesh_plan() -> Plan {
