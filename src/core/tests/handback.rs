@@ -174,6 +174,30 @@ fn an_entry_that_one_owner_has_taken_is_sent_again_to_the_others() {
     assert_eq!(rig.stats(D).handed_back, 1);
 }
 
+#[test]
+fn an_owner_that_takes_nothing_does_not_use_up_the_retries_of_another() {
+    let mut rig = rig();
+    let keys: [String; 2] = keys(&rig);
+    cut_off(&mut rig);
+    keys.iter().for_each(|key| assert_written(&rig.call(D, &put(key, "D").w(1))));
+    remove(&mut rig);
+    // B gets nothing. C misses the first attempt of the second window, which follows all retries for B.
+    let (mut first, mut has_missed) = (None, false);
+    rig.set_fate(move |_, to, message| match message {
+        PeerMessage::Replicate { kind: ReplicationKind::Handback, key, .. } => {
+            let is_second = *first.get_or_insert(key.hash) != key.hash;
+            let is_missed = to == C && is_second && !std::mem::replace(&mut has_missed, true);
+            if to == B || is_missed { Fate::Drop } else { Fate::Deliver }
+        }
+        PeerMessage::Replicated { .. } => Fate::Deliver,
+        _ => Fate::Drop,
+    });
+    hand_back(&mut rig, Hlc::default(), false);
+    rig.run_for(180 * SECOND);
+    assert_eq!([A, B, C].map(|owner| rig.stats(owner).entries), [2, 0, 2]);
+    assert_eq!(handed_back(&rig).number, 1, "the handback has ended without B");
+}
+
 /// D is removed with a string and a large set that only it has. The owners may have collected their tombstones.
 fn with_unsafe_values() -> (Rig, [String; 2]) {
     let mut rig = rig();

@@ -9,7 +9,7 @@
 //! (`set_aside`). No partition with such a value is dropped before the driver has answered for those files.
 //!
 //! One copy is not enough for a later range transfer, which reads only some owners. So an entry is also sent again
-//! while a live owner may yet take it, for at most `SPREAD_RETRIES` windows of a handback.
+//! while a live owner may yet take it, for at most `SPREAD_RETRIES` windows for each owner.
 
 use super::cleanup;
 use super::set_aside::SetAside;
@@ -64,10 +64,41 @@ struct Sent {
     is_taken: bool,
     /// An owner may take it later.
     is_postponed: bool,
-    /// That owner is up.
+    /// That owner is up, and has retries left.
     is_postponed_by_live: bool,
     /// It is a value of a namespace without eviction.
     is_precious: bool,
+}
+
+/// The retries of each owner that has left an entry without a copy. A full owner uses up only its own.
+#[derive(Debug, Default)]
+struct SpreadRetries(Vec<OwnerRetries>);
+
+#[derive(Debug)]
+struct OwnerRetries {
+    owner: NodeId,
+    left: u8,
+    /// The owner has not taken an entry of the window.
+    is_lagging: bool,
+}
+
+impl SpreadRetries {
+    /// Notes that `owner` has not taken an entry of the window. Returns whether it has a retry left.
+    fn on_lag(&mut self, owner: NodeId) -> bool {
+        let at = self.0.iter().position(|it| it.owner == owner).unwrap_or_else(|| {
+            self.0.push(OwnerRetries { owner, left: SPREAD_RETRIES, is_lagging: false });
+            self.0.len() - 1
+        });
+        self.0[at].is_lagging = true;
+        self.0[at].left > 0
+    }
+
+    /// `has_spread`: entries of the window are sent again, although an owner has them.
+    fn end_window(&mut self, has_spread: bool) {
+        for owner in &mut self.0 {
+            owner.left = owner.left.saturating_sub(u8::from(std::mem::take(&mut owner.is_lagging) && has_spread));
+        }
+    }
 }
 
 /// One handback.
@@ -85,8 +116,7 @@ struct Run {
     free_at: Mono,
     /// When an owner last took an entry, or refused it as unsafe.
     decided_at: Mono,
-    /// The rest of `SPREAD_RETRIES`.
-    spread_retries: u8,
+    spread_retries: SpreadRetries,
     /// When the last step began.
     stepped_at: Mono,
     aside: SetAside,
@@ -116,7 +146,8 @@ impl HandbackSender {
     pub(crate) fn bytes(&self) -> u64 {
         let bytes = |run: &Run| {
             let refused = run.aside.bytes() + size_of_val(&run.undropped[..]);
-            run.keys.capacity() * size_of::<Key>() + run.window.capacity() * size_of::<Sent>() + refused
+            let retries = run.spread_retries.0.capacity() * size_of::<OwnerRetries>();
+            run.keys.capacity() * size_of::<Key>() + run.window.capacity() * size_of::<Sent>() + refused + retries
         };
         self.run.as_ref().map_or(0, bytes) as u64
     }
@@ -144,7 +175,7 @@ impl HandbackSender {
                     due: now,
                     free_at: now,
                     decided_at: now,
-                    spread_retries: SPREAD_RETRIES,
+                    spread_retries: SpreadRetries::default(),
                     stepped_at: now,
                     aside: SetAside::new(name, now),
                     undropped: Vec::new(),
@@ -166,7 +197,10 @@ impl HandbackSender {
                 sent.is_taken = true;
             }
             Replicated::Refused(Refusal::Outlived | Refusal::TooLarge) => {}
-            Replicated::Refused(_) => (sent.is_postponed, sent.is_postponed_by_live) = (true, true),
+            Replicated::Refused(_) => {
+                sent.is_postponed = true;
+                sent.is_postponed_by_live |= run.spread_retries.on_lag(from);
+            }
         }
         if run.window.iter().all(|sent| sent.open.iter().all(Option::is_none)) {
             run.due = run.free_at;
@@ -248,7 +282,11 @@ impl Run {
             if is_decided {
                 self.decided_at = cx.now.mono;
             }
-            let spreads = sent.is_taken && (sent.is_postponed_by_live || is_open) && self.spread_retries > 0;
+            let mut has_retries = sent.is_postponed_by_live;
+            for (_, silent) in sent.open.iter().flatten() {
+                has_retries |= self.spread_retries.on_lag(*silent);
+            }
+            let spreads = sent.is_taken && has_retries;
             has_spread |= spreads;
             if spreads || !is_decided && !gives_up {
                 self.keys.push(sent.key);
@@ -259,7 +297,7 @@ impl Run {
                 }
             }
         }
-        self.spread_retries -= u8::from(has_spread);
+        self.spread_retries.end_window(has_spread);
         self.keys.len() > before
     }
 
