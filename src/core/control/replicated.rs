@@ -427,7 +427,7 @@ impl Replicated {
 }
 
 fn differs(key: &str, here: u16, there: u16) -> String {
-    format!("{key} is {here} here and {there} there: it must be equal on all nodes of a cluster, change one side")
+    format!("{key} is {here} here and {there} there: it must be equal on all nodes, so change it on the new node")
 }
 
 #[cfg(test)]

@@ -56,6 +56,8 @@ pub struct NodeFacts<'a> {
     pub fence: Option<Fence>,
     /// Why the node cannot become a member, if the operator has to act.
     pub obstacle: Option<&'a str>,
+    /// The peers whose state this node has refused.
+    pub refused: &'a BTreeSet<NodeId>,
     /// Why it does not serve yet, though it has a layout.
     pub held_back: Option<&'a str>,
     /// Why a step of self-healing waits.
@@ -307,7 +309,9 @@ impl NodeFacts<'_> {
         let shares: BTreeMap<NodeId, u32> =
             self.ring.map(|ring| ring.shares().into_iter().collect()).unwrap_or_default();
         let known: BTreeSet<NodeId> = roles.iter().map(|(node, _)| node).chain(self.membership.known()).collect();
-        let known = known.into_iter().filter(|node| !self.is_past(*node));
+        // A refused node cannot join, so flushes and rollouts must not wait for it.
+        let is_stranger = |node: NodeId| self.refused.contains(&node) && roles.get(node).is_none();
+        let known = known.into_iter().filter(|node| !self.is_past(*node) && !is_stranger(*node));
         let status = |node: NodeId| {
             let (address, shards) = self.address_of(node)?;
             let role = roles.get(node);

@@ -367,6 +367,7 @@ impl Node {
             slow_nodes: &self.slow_nodes,
             fence: self.fence,
             obstacle: self.obstacle.as_deref(),
+            refused: &self.state_sync.refused,
             held_back: self.disk.obstacle(),
             healing_waits: self.healer.waits(self.replicated.roles()),
             handback_refused: self.rejoin.refused(),

@@ -34,7 +34,7 @@ pub(super) struct StateSync {
     /// The state that this node last spread. Its peers probably have it.
     spread: Spread,
     /// The peers that sent an invalid state, or other cluster settings.
-    refused: BTreeSet<NodeId>,
+    pub(super) refused: BTreeSet<NodeId>,
     /// The newest life stamp of this node in the digests that arrived before any peer confirmed its disk.
     remembered: Option<Hlc>,
 }

@@ -338,6 +338,10 @@ fn a_joiner_with_other_cluster_settings_is_refused_with_their_names() {
     assert_eq!(refusals(nodes[0]), 1);
     assert!(rig.status(joiner).state.contains("cluster.n is 5 here and 3 there"), "{}", rig.status(joiner).state);
     assert_eq!(members(&rig, nodes[0]), [1, 2, 3]);
+    for node in nodes {
+        let roles: Vec<String> = rig.status(node).members.into_iter().map(|member| member.role).collect();
+        assert_eq!(roles, ["member"; 3], "it does not count as joining");
+    }
 }
 
 #[test]
