@@ -3,12 +3,14 @@
 use super::requests::mutations::include;
 use super::schedules::{A, B, C, assert_written};
 use crate::{
-    namespace::{Ack, Eviction, Namespace},
+    id::ActorId,
+    namespace::{Ack, Eviction, Namespace, NamespaceTable},
     testing::{Call, CallResult, Rig, RigConfig, tier::TierMode},
     tier::TierConfig,
+    value::{Hlc, Version},
     wire::client::{Condition, Status},
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 const MEMORY: u64 = 4 << 20;
 const KEYS: u32 = 2_000;
@@ -94,6 +96,41 @@ fn keys_that_did_not_fit_at_any_owner_give_errors_and_stay_unchanged() {
         assert_eq!(failing(&mut rig, A, 1, ""), [0; 0]);
         assert_eq!(rig.call(A, &get(KEYS)).status, Status::NotFound);
     }
+}
+
+/// The tables of other namespaces take the memory of records that still wait for their own.
+#[test]
+fn records_that_are_dropped_before_their_namespace_is_known_give_errors_and_stay_on_disk() {
+    // Few keys share a partition, so the loss of one record cannot cover for another.
+    let (keys, value) = (0..40u32, vec![7; 30_000]);
+    let orders = Namespace { n: 1, r: 1, w: 1, ack: Ack::Log, eviction: Eviction::None, ..Namespace::new("orders") };
+    let config = RigConfig { nodes: 1, n: 1, memory: MEMORY, partitions: 256, disks: 1, ..RigConfig::default() };
+    let mut rig = Rig::new(RigConfig { namespaces: vec![orders], ..config });
+    keys.clone()
+        .for_each(|key| assert_written(&rig.call(A, &Call::put(key.to_be_bytes(), &value[..]).within("orders"))));
+    let mut others = NamespaceTable::with_default(1);
+    rig.set_namespaces(&[A], &Arc::new(others.clone()));
+    let all_fit = |memory: u64| {
+        rig.set_memory(memory);
+        rig.kill(A);
+        rig.restart_from_disk(A) == 0
+    };
+    assert!((MEMORY / 4..MEMORY).step_by(16 << 10).any(all_fit));
+    for number in 1..=20 {
+        let namespace = Namespace { n: 1, r: 1, w: 1, ..Namespace::new(&format!("other-{number}")) };
+        others.create(namespace, 1, Version { hlc: Hlc(number), actor: ActorId(1) }).unwrap();
+    }
+    rig.set_namespaces(&[A], &Arc::new(others));
+    rig.run_for(Duration::from_secs(1));
+    assert!(rig.stats(A).restore_errors > 0, "no buffered record was dropped");
+    rig.tell_namespaces(&[A]);
+    rig.run_for(ROUNDS);
+    let reads = keys.clone().map(|key| rig.call(A, &get(key)));
+    let failed = Vec::from_iter(reads.filter(|read| read.value.as_ref() != Some(&value)));
+    failed.iter().for_each(|read| assert_fails(read, "memory.limit"));
+    assert!(!failed.is_empty() && rig.stats(A).partitions_short > 0);
+    restart_with(&mut rig, &[A], MEMORY);
+    keys.for_each(|key| assert!(rig.call(A, &get(key)).value.as_ref() == Some(&value), "{key}"));
 }
 
 #[test]
