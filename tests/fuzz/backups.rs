@@ -52,7 +52,7 @@ pub(crate) fn check(input: &[u8]) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let header = Header { namespace: Namespace::new("users"), cluster: "c".into(), created: 5, version: "1".into() };
+    let header = Header::new(Namespace::new("users"), "c".into(), 5);
     let (mut rig, mut seeds) = (samples::rig(1, 1), Vec::new());
     for call in samples::calls() {
         rig.call(0, &call);

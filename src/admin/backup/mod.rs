@@ -131,12 +131,8 @@ impl Large {
 /// # Errors
 /// There is no such namespace, or no node answered.
 pub async fn header_of(mesh: &Mesh, name: &str) -> Result<Header, Error> {
-    Ok(Header {
-        namespace: namespaces::one(mesh, name).await?,
-        cluster: rpc::status(mesh).await?.cluster,
-        created: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-    })
+    let created = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    Ok(Header::new(namespaces::one(mesh, name).await?, rpc::status(mesh).await?.cluster, created))
 }
 
 /// Whether any live node encrypts its files. A plain backup then needs the operator's consent.

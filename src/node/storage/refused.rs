@@ -211,8 +211,7 @@ fn create(
     File::open(&target.data_dir)?.sync_all()?;
     let file = File::options().create(true).truncate(true).write(true).mode(0o600).open(path)?;
     let keys = target.keyring.as_ref().map(|keyring| keyring.keys());
-    let (cluster, version) = (target.cluster.clone(), env!("CARGO_PKG_VERSION").to_owned());
-    let header = Header { namespace, cluster, created: name.0 / 1_000, version };
+    let header = Header { is_refused: true, ..Header::new(namespace, target.cluster.clone(), name.0 / 1_000) };
     Writer::new(FileWriter::new(file, keys.as_deref())?, &header)
 }
 
@@ -273,6 +272,7 @@ mod tests {
         let content = Content::String(b"secret".to_vec());
         let entry =
             |key: &str| Entry { key: key.into(), expires_at: Some(9), content: content.clone(), continues: false };
+        assert!(reader.header.is_refused);
         assert_eq!((entries, reader.header.namespace), (vec![entry("a"), entry("b")], users));
 
         fs::write(&key_file, format!("{}\n{line}", Keys::draw_line().unwrap().1)).unwrap();

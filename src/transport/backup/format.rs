@@ -40,6 +40,17 @@ pub struct Header {
     pub created: u64,
     /// The version of the program that wrote it.
     pub version: String,
+    /// A returning node has set these values aside, because they may have been deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refused: bool,
+}
+
+impl Header {
+    /// The header of a backup that this program begins at `created`.
+    #[must_use]
+    pub fn new(namespace: Namespace, cluster: String, created: u64) -> Self {
+        Self { namespace, cluster, created, version: env!("CARGO_PKG_VERSION").to_owned(), is_refused: false }
+    }
 }
 
 /// The state of a mesh beside its entries.
@@ -391,8 +402,7 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// The file is not a backup, or has an unknown format.
     pub fn new(from: R) -> Result<Self, FormatError> {
-        let header =
-            Header { namespace: Namespace::new(""), cluster: String::new(), created: 0, version: String::new() };
+        let header = Header::new(Namespace::new(""), String::new(), 0);
         let (sum, following) = (blake3::Hasher::new(), VecDeque::new());
         let mut reader = Self { from, sum, entries: 0, unfinished: None, bytes: 0, header, following, mesh: None };
         let is_backup = reader.read(MAGIC.len()).is_ok_and(|begin| begin == MAGIC);
@@ -514,8 +524,7 @@ mod tests {
     }
 
     fn written() -> Vec<u8> {
-        let header =
-            Header { namespace: Namespace::new("users"), cluster: "c".to_owned(), created: 5, version: "1".to_owned() };
+        let header = Header { version: "1".to_owned(), ..Header::new(Namespace::new("users"), "c".to_owned(), 5) };
         let mut writer = Writer::new(Vec::new(), &header).unwrap();
         entries().iter().for_each(|entry| writer.add(entry).unwrap());
         writer.end().unwrap()

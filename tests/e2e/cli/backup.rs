@@ -6,9 +6,10 @@ use crate::support::{
     mesh::{Mesh as Nodes, Plan},
     wait::{LIMIT, run, wait_for, wait_until},
 };
-use meshwork_client::{Mesh, Profile, Tls};
+use meshwork_client::{Mesh, NamespaceSettings, Profile, Tls};
 use meshwork_core::value::mutation::score_bytes;
 use meshwork_core::value::{Kind, Mutation, MutationOp, PutCondition, Typed};
+use meshwork_transport::backup::format::{Content, Entry, Header, Writer};
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
 const LONG: Duration = Duration::from_secs(3_600);
@@ -216,4 +217,20 @@ fn a_backup_passes_through_pipes_and_a_truncated_one_restores_nothing() {
 
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     assert_eq!(command(&["backup", "default", "-"]).stdout(full).output().unwrap().status.code(), Some(1));
+}
+
+#[test]
+fn refused_values_are_restored_only_into_a_named_namespace() {
+    let nodes = Nodes::start(Plan { nodes: 1, ..Plan::default() });
+    let namespace = NamespaceSettings { n: 1, r: 1, w: 1, ..NamespaceSettings::new("default") };
+    let header = Header { is_refused: true, ..Header::new(namespace, "e2e".to_owned(), 0) };
+    let mut writer = Writer::new(Vec::new(), &header).unwrap();
+    let content = Content::String(b"old".to_vec());
+    writer.add(&Entry { key: b"deleted".to_vec(), expires_at: None, content, continues: false }).unwrap();
+    std::fs::write(nodes.home().join("refused.backup"), writer.end().unwrap()).unwrap();
+
+    nodes.admin(&["restore", "refused.backup"]).ended(5).says(&["may have been deleted", "-n recovered"]);
+    nodes.admin(&["restore", "refused.backup", "-n", "recovered"]).done();
+    assert_eq!(nodes.cli(&["get", "deleted", "-n", "recovered"]).done().out.trim_end(), "old");
+    nodes.cli(&["get", "deleted"]).ended(1);
 }

@@ -4,7 +4,7 @@ use super::{progress, stdio};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use meshwork_admin::backup::encrypted::{FileReader, OpenError};
-use meshwork_admin::backup::format::{Content, Entry, FormatError, MESH_FORMAT, MeshHeader, Reader};
+use meshwork_admin::backup::format::{Content, Entry, FormatError, Header, MESH_FORMAT, MeshHeader, Reader};
 use meshwork_client::NamespaceSettings;
 use meshwork_core::value::Kind;
 use meshwork_transport::at_rest::Keys;
@@ -36,6 +36,8 @@ pub(super) struct Inventory {
 /// The facts about one namespace of a backup.
 pub(super) struct SavedNamespace {
     pub(super) settings: NamespaceSettings,
+    /// See `Header::is_refused`.
+    pub(super) is_refused: bool,
     pub(super) entries: u64,
     pub(super) expired: u64,
     /// The latest expiry of a key, in milliseconds since 1970; `u64::MAX` if a key has none.
@@ -67,8 +69,9 @@ fn longest_in(content: &Content) -> usize {
 }
 
 impl SavedNamespace {
-    fn new(settings: NamespaceSettings) -> Self {
-        Self { settings, entries: 0, expired: 0, last_expiry: 0, longest: 0, large: Vec::new() }
+    fn new(header: &Header) -> Self {
+        let (settings, is_refused) = (header.namespace.clone(), header.is_refused);
+        Self { settings, is_refused, entries: 0, expired: 0, last_expiry: 0, longest: 0, large: Vec::new() }
     }
 
     /// `unfinished` is the collection that the previous entry has continued. `now` is in milliseconds since 1970.
@@ -153,7 +156,7 @@ impl BackupFile {
         let bar = progress(output, length, "{bar:30} {bytes} of {total_bytes} checked");
         let (now, mut namespaces) = (UNIX_EPOCH.elapsed().unwrap_or_default().as_millis(), Vec::new());
         while namespaces.is_empty() || reader.next_namespace() {
-            let (mut saved, mut unfinished) = (SavedNamespace::new(reader.header.namespace.clone()), None);
+            let (mut saved, mut unfinished) = (SavedNamespace::new(&reader.header), None);
             while let Some(block) = reader.block().map_err(|error| self.failure(error))? {
                 block.iter().for_each(|entry| saved.add(entry, &mut unfinished, now));
                 bar.set_position(reader.bytes);

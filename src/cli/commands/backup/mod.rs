@@ -309,7 +309,7 @@ mod tests {
         let mesh = Mesh::fake();
         let (users, mut requests) = (mesh.namespace("users"), Vec::new());
         let namespace = NamespaceSettings::new("users");
-        let header = Header { namespace, cluster: String::new(), created: 0, version: String::new() };
+        let header = Header::new(namespace, String::new(), 0);
         for keys in [1, 300] {
             for key in 0..keys {
                 users.set(format!("k{key}"), "v").await.unwrap();
@@ -334,7 +334,7 @@ mod tests {
         }
         // Four values of this length are read together at first.
         let namespace = NamespaceSettings { value_max: 256 << 10, ..NamespaceSettings::new("users") };
-        let header = Header { namespace, cluster: String::new(), created: 0, version: String::new() };
+        let header = Header::new(namespace, String::new(), 0);
         let mut source = Source::of(&mesh, header, memory);
         let mut read = 0;
         while read == 0 {

@@ -214,6 +214,11 @@ impl Plan {
         output: Output,
     ) -> Result<Self, Failure> {
         let own = saved.settings.name.as_str();
+        if name.is_none() && saved.is_refused {
+            let what = format!("the file has refused values of {own}, whose keys may have been deleted since");
+            let next = format!("add `-n recovered` to inspect them, or `-n {own}` to let deleted keys return");
+            return Err(refused(what, next));
+        }
         if name.is_none()
             && let Some((number, real)) = mesh_state::mistaken_database(&mesh_state::databases(mesh).await?, own)
         {
