@@ -92,6 +92,12 @@ fn text_of(
         ("state", status.state.clone()),
         ("layout", format!("{layout}{agreed}")),
     ];
+    // The state is that of the asked node alone.
+    let down = status.members.iter().filter(|member| member.role == "member" && member.health == "down");
+    let down = Vec::from_iter(down.map(|member| member.name.as_str())).join(", ");
+    if !down.is_empty() {
+        rows.push(("down", down));
+    }
     if status.stats.slot_placement > 0 {
         rows.push(("placement", "slots".to_owned()));
     }

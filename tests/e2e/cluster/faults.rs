@@ -40,6 +40,8 @@ fn after_kill_9_the_other_two_go_on_and_the_dead_one_returns() {
     wait_for_ops(&mesh, &[0, 1], "unnoticed");
     mesh.see_down(2);
     wait_for_ops(&mesh, &[0, 1], "noticed");
+    let status = mesh.cli_at(0, &["status"]).done().out;
+    assert!(status.lines().any(|line| line.split_whitespace().eq(["down", "node-2"])), "{status}");
     // Each of the two keeps hints, and neither may go down now.
     let rollout = mesh.cli_at(0, &["check", "rollout"]).ended(2);
     assert!(rollout.out.contains("CRITICAL") && rollout.out.contains("sees node-2 down"), "{rollout:?}");
