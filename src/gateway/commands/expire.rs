@@ -278,10 +278,14 @@ mod tests {
         );
     }
 
+    /// Redis takes any time, and a node refuses one from 2500 on.
     #[test]
-    fn a_time_beyond_the_last_expiry_is_the_last_expiry() {
-        let year_3000 = b"32503680000";
-        assert_eq!(TimeUnit::SecondsAt.expiry(year_3000, "SET"), Ok(Expiry::At(Wall(EXPIRES_MS_MAX - DAY_MS))));
+    fn a_time_in_the_year_3000_becomes_one_in_2499() {
+        let year_2499 = 16_693_689_600_000..16_725_225_600_000;
+        let Ok(Expiry::At(Wall(at))) = TimeUnit::SecondsAt.expiry(b"32503680000", "SET") else { panic!("no time") };
+        assert!(year_2499.contains(&at), "{at}");
+        let Ok(Expiry::After(ttl)) = TimeUnit::Seconds.expiry(b"32503680000", "SET") else { panic!("no TTL") };
+        assert!(year_2499.contains(&(Wall(now().unsigned_abs()) + ttl).0), "{ttl:?}");
     }
 
     #[test]

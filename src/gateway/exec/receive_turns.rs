@@ -79,10 +79,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_pauses_loses_its_turn() {
-        let (turns, mut first) = (ReceiveTurns::default(), ReceiveTurn::default());
+    async fn a_client_that_pauses_loses_its_turn_and_makes_no_other_wait() {
+        let (turns, mut first, mut second) = (ReceiveTurns::default(), ReceiveTurn::default(), ReceiveTurn::default());
         assert!(first.acquire(&turns, || true).await);
+        second.on_pause(&turns);
+        assert_eq!(second.acquire(&turns, || true).now_or_never(), None, "a pause without the turn changes nothing");
         first.on_pause(&turns);
-        assert!(turns.paused_at().is_some() && turns.turn.try_lock().is_ok());
+        assert!(second.acquire(&turns, || true).now_or_never().is_some());
+        assert!(!first.acquire(&turns, || false).await);
     }
 }

@@ -65,20 +65,32 @@ mod tests {
         Mono(number * 1_000_000_000)
     }
 
-    #[test]
-    fn a_reply_takes_the_bulk_stream_unless_other_frames_fill_the_link() {
+    /// A link after 3 MB of long replies in the first second. Other frames had half as many bytes.
+    fn after_a_burst_of_reads() -> ReplyShare {
         let mut share = ReplyShare::default();
-        assert!(share.takes_bulk(second(1)));
         for _ in 0..50 {
+            assert!(share.takes_bulk(second(1)));
             share.on_frame(60_000, second(1));
             share.on_long_reply(60_000, second(1));
             share.on_frame(30_000, second(1));
         }
-        assert!(share.takes_bulk(second(1)), "replies are most of the bytes");
+        share
+    }
+
+    #[test]
+    fn no_reply_waits_behind_a_bulk_value_until_the_link_has_been_quiet() {
+        let mut share = after_a_burst_of_reads();
         share.on_frame(1_200_000, second(1));
-        assert_eq!([1, 5, 8, 500].map(|at| share.takes_bulk(second(at))), [false, false, true, true]);
-        share.on_frame(4_000, second(500));
-        (0..1_000).for_each(|_| share.on_frame(100, second(500)));
-        assert!(!share.takes_bulk(second(500)), "short frames count too");
+        assert!(!share.takes_bulk(second(1)));
+        assert!(share.takes_bulk(second(60)));
+    }
+
+    #[test]
+    fn no_reply_starves_behind_short_frames_that_are_most_of_the_bytes() {
+        let mut share = after_a_burst_of_reads();
+        (0..1_000).for_each(|_| share.on_frame(100, second(1)));
+        assert!(share.takes_bulk(second(1)), "replies are still most of the bytes");
+        (0..30_000).for_each(|_| share.on_frame(100, second(1)));
+        assert!(!share.takes_bulk(second(1)));
     }
 }

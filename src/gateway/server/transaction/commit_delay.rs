@@ -39,26 +39,46 @@ impl CommitDelay {
 mod tests {
     use super::*;
 
-    /// The number of delays in 1,000 groups of half a millisecond. The clients return after `micros`.
-    fn delays(delay: &mut CommitDelay, micros: u64) -> usize {
-        let returns_after = Duration::from_micros(micros);
-        let waits = |_: &u32| {
-            let waits = delay.on_group(Duration::from_micros(500));
-            if waits {
-                delay.on_delay(returns_after.min(DELAY_MAX), returns_after < DELAY_MAX);
+    const GROUP: Duration = Duration::from_micros(500);
+    const GROUPS: u32 = 10_000;
+
+    /// The number of delays in `GROUPS` groups, and their total time. The clients return after `micros`.
+    fn delays(delay: &mut CommitDelay, micros: u64) -> (u32, Duration) {
+        let (returns_after, mut count) = (Duration::from_micros(micros), 0);
+        let took = returns_after.min(DELAY_MAX);
+        for _ in 0..GROUPS {
+            if delay.on_group(GROUP) {
+                delay.on_delay(took, returns_after < DELAY_MAX);
+                count += 1;
             }
-            waits
-        };
-        (0..1_000).filter(waits).count()
+        }
+        (count, took * count)
     }
 
     #[test]
-    fn a_lane_waits_only_while_its_clients_return_faster_than_a_commit() {
+    fn a_short_burst_is_never_delayed() {
+        let mut delay = CommitDelay::default();
+        assert!((0..20).all(|_| !delay.on_group(GROUP)));
+    }
+
+    #[test]
+    fn a_lane_waits_for_clients_that_return_faster_than_a_commit_also_after_slow_ones() {
         let delay = &mut CommitDelay::default();
-        assert_eq!(delays(delay, 300), 873, "the first 64 ms have no delay");
-        assert_eq!(delays(delay, 300), 1_000);
-        assert!(delays(delay, 50_000) < 40 && delays(delay, 50_000) < 20);
-        assert!(delays(delay, 900) < 50);
-        assert!(delays(delay, 300) > 900);
+        for _ in 0..2 {
+            let (count, _) = delays(delay, 300);
+            assert!(count > GROUPS / 10 * 9, "{count}");
+            delays(delay, 50_000);
+        }
+    }
+
+    #[test]
+    fn delays_that_save_no_time_cost_under_a_tenth_also_after_useful_ones() {
+        // The first clients return within a delay, but later than a commit ends.
+        for micros in [900, 50_000] {
+            let delay = &mut CommitDelay::default();
+            delays(delay, 300);
+            let (_, waited) = delays(delay, micros);
+            assert!(waited < GROUP * GROUPS / 10, "{micros}: {waited:?}");
+        }
     }
 }

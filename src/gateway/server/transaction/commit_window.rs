@@ -202,10 +202,23 @@ mod tests {
         assert_eq!(next.await, Some(()));
     }
 
+    /// A log is replayed after 500 ms, so a window must drain well before that. A tiny one would leave the links idle.
     #[test]
-    fn a_window_grows_with_fast_commits_and_shrinks_with_slow_ones() {
-        let after = |size, load, ms| next_size(size, load, Duration::from_millis(ms));
-        assert_eq!([after(MB, MB, 1), after(SIZE_MAX, SIZE_MAX, 1)], [2 * MB, SIZE_MAX]);
-        assert_eq!([after(8 * MB, 8 * MB, 400), after(8 * MB, 8 * MB, 9_000)], [2 * MB, SIZE_MIN]);
+    fn a_window_follows_the_speed_of_the_links() {
+        let mut size = Window::default().size.get();
+        for bytes_per_second in [100 * MB, 2 * MB, 25 * MB] {
+            let time_of = |bytes: usize| Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
+            for _ in 0..20 {
+                size = next_size(size, size, time_of(size));
+                assert!(time_of(size) < Duration::from_millis(250), "{size} at {bytes_per_second}");
+            }
+            assert!(time_of(size) > Duration::from_millis(20), "{size} at {bytes_per_second}");
+        }
+    }
+
+    #[test]
+    fn one_fast_commit_admits_no_burst_and_a_stalled_one_does_not_close_the_window() {
+        assert!(next_size(MB, MB, Duration::from_micros(1)) < 4 * MB);
+        assert!(next_size(MB, MB, Duration::from_hours(1)) > BULK_BYTES_MIN);
     }
 }
