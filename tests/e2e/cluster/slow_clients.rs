@@ -1,6 +1,6 @@
 //! Hundreds of clients that stall: the memory that they hold counts against the limit, and other clients are served.
 //!
-//! `MESHWORK_LONG=1` also runs the kinds that need much traffic. Each prints the node's peak of resident memory.
+//! `MESHWORK_LONG=1` adds the kinds that need much traffic. Each prints the node's peak of resident memory.
 
 use super::memory::request;
 use crate::support::{
@@ -29,7 +29,9 @@ fn is_long() -> bool {
 
 /// One node, and a client that behaves well. A long run begins with a full cache.
 fn start() -> (Mesh, Client) {
-    let mesh = Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
+    // On a busy machine a transaction waits long for the others.
+    let sets = vec!["resp.listen=127.0.0.1:0", "resp.transaction_timeout=25s"];
+    let mesh = Mesh::start(Plan { nodes: 1, sets, ..Plan::default() });
     let (mut client, value) = (Client::connect(resp::port(&mesh.nodes[0])), "x".repeat(20_000));
     client.ask_until("SADD set member", ":");
     (0..if is_long() { 4_000 } else { 0 }).for_each(|key| drop(client.ask(&format!("SET {key} {value}"))));
@@ -85,17 +87,18 @@ fn open_transactions_and_blocked_commands_are_bounded() {
 
 #[test]
 fn many_large_transactions_at_once_all_commit() {
-    let (mesh, _) = start();
+    let (mesh, mut client) = start();
     let set = format!("SET k {}", "x".repeat(50_000));
-    let lines = [&["MULTI"], &[&*set; 20][..], &["EXEC"]].concat();
+    let lines = [&["MULTI"], &[&*set; 20][..], &["INCR commits", "EXEC"]].concat();
     std::thread::scope(|scope| {
         for _ in 0..60 {
             scope.spawn(|| {
                 let replies = Client::connect(resp::port(&mesh.nodes[0])).try_pipeline(&lines).unwrap();
-                assert!(replies[21].starts_with("[+OK") || resp::is_late(&replies[21]), "{}", replies[21]);
+                assert!(replies[22].starts_with("[+OK"), "{}", replies[22]);
             });
         }
     });
+    assert_eq!(client.ask("GET commits"), "60");
 }
 
 /// Together they take four times the budget of partly received commands.
@@ -116,7 +119,7 @@ fn many_long_commands_at_once_wait_in_their_sockets() {
                 }
                 let mut reply = String::new();
                 BufReader::new(stream).read_line(&mut reply).unwrap();
-                assert!(reply == "+OK\r\n" || resp::is_late(&reply) && !reply.contains("long commands"), "{reply}");
+                assert_eq!(reply, "+OK\r\n");
             });
         }
     });
@@ -137,17 +140,15 @@ fn many_large_transactions_that_arrive_slowly_all_commit() {
                     assert_eq!(client.ask(&set), "+QUEUED");
                 }
                 let reply = client.ask("EXEC");
-                assert!(reply.starts_with("[+OK") || resp::is_late(&reply), "{reply}");
+                assert_eq!(reply.matches("+OK").count(), 50, "{reply}");
             });
         }
     });
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn the_queues_of_subscribers_are_bounded() {
-    if !is_long() {
-        return;
-    }
     let (mesh, mut client) = start();
     let _stalled = stalled(resp::port(&mesh.nodes[0]), |_| "SUBSCRIBE news\r\n".to_owned());
     client.ask_until("PUBSUB NUMSUB news", &format!(":{CLIENTS}"));
@@ -172,10 +173,8 @@ fn the_heads_of_http_requests_are_bounded() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn quic_clients_that_do_not_read_are_bounded() {
-    if !is_long() {
-        return;
-    }
     for (bytes, requests) in [(1_000_000, 60), (3_000, 10_000)] {
         let (mesh, mut client) = start();
         client.ask(&format!("SET large {}", "x".repeat(bytes)));
