@@ -1,23 +1,25 @@
 //! Runs many checks against one mesh, because starting a mesh takes longer than most checks.
 //!
-//! Each check uses keys of its own. A check that fails after a timeout, which may happen on a busy machine, runs again
-//! on a new mesh. Any other failure fails the test, after the remaining checks have run.
+//! Each check uses keys of its own, and runs once. A failure fails the test, after the remaining checks have run.
+//!
+//! A busy machine makes a check slower: transactions get a long timeout, and a client repeats a command that was
+//! refused. A refusal promises that nothing was written, so the check still expects each write once.
 
 use crate::support::{
     mesh::{Mesh, Plan},
-    resp::{Client, is_late, port, words_of},
+    resp::{Client, is_refused, port, words_of},
     wait::{LIMIT, wait_for, wait_until},
 };
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::atomic::{AtomicBool, Ordering},
     thread,
 };
 
 /// The databases of a `Cluster`.
 const DATABASES: usize = 3;
 const NAMESPACES: &str = "[[namespace]]\nname = \"db1\"\n[[namespace]]\nname = \"db2\"\n";
-const ATTEMPTS: usize = 3;
+/// It is below the time for which a client waits for a reply.
+const LONG_TIMEOUT: &str = "resp.transaction_timeout=25s";
 
 /// A function that panics if the mesh breaks a promise.
 pub(super) type Check = fn(&Cluster);
@@ -25,8 +27,6 @@ pub(super) type Check = fn(&Cluster);
 /// A mesh whose nodes all serve transactions in the databases 0 to 2.
 pub(super) struct Cluster {
     pub(super) mesh: Mesh,
-    /// Whether a client of the current check got a reply that `is_late`.
-    had_timeout: AtomicBool,
 }
 
 impl Cluster {
@@ -43,55 +43,66 @@ impl Cluster {
                 });
             }
         }
-        Self { mesh, had_timeout: AtomicBool::new(false) }
+        Self { mesh }
     }
 
     /// A client of a node. Numbers wrap around, so consecutive clients use all nodes.
-    pub(super) fn connect(&self, number: usize) -> Connection<'_> {
+    pub(super) fn connect(&self, number: usize) -> Connection {
         let node = &self.mesh.nodes[number % self.mesh.nodes.len()];
-        Connection { client: Client::connect(port(node)), had_timeout: &self.had_timeout }
+        Connection { client: Client::connect(port(node)), is_in_transaction: false }
     }
 
-    pub(super) fn clients(&self, count: usize) -> Vec<Connection<'_>> {
+    pub(super) fn clients(&self, count: usize) -> Vec<Connection> {
         (0..count).map(|number| self.connect(number)).collect()
     }
 }
 
-/// A Redis client that reports timeouts to its `Cluster`.
-pub(super) struct Connection<'a> {
+/// A Redis client that repeats a refused command or transaction.
+pub(super) struct Connection {
     pub(super) client: Client,
-    had_timeout: &'a AtomicBool,
+    /// It has sent `WATCH` or `MULTI`. A refused `EXEC` ends both, so it cannot be repeated.
+    is_in_transaction: bool,
 }
 
-impl Connection<'_> {
-    fn note(&self, reply: &str) {
-        self.had_timeout.fetch_or(is_late(reply), Ordering::Relaxed);
+impl Connection {
+    fn note(&mut self, line: &str) {
+        match line.split(' ').next() {
+            Some("WATCH" | "MULTI") => self.is_in_transaction = true,
+            Some("EXEC" | "DISCARD" | "RESET") => self.is_in_transaction = false,
+            _ => {}
+        }
     }
 
     pub(super) fn send(&mut self, line: &str) {
+        self.note(line);
         self.client.send(&words_of(line));
     }
 
     pub(super) fn read(&mut self) -> String {
-        let reply = self.client.read();
-        self.note(&reply);
-        reply
+        self.client.read()
     }
 
     pub(super) fn ask(&mut self, line: &str) -> String {
-        self.send(line);
-        self.read()
+        self.last_reply(&[line])
     }
 
     pub(super) fn pipeline(&mut self, lines: &[&str]) -> Vec<String> {
-        let replies = self.client.try_pipeline(lines).unwrap_or_else(|error| panic!("{lines:?}: {error}"));
-        replies.iter().for_each(|reply| self.note(reply));
-        replies
+        lines.iter().for_each(|line| self.note(line));
+        self.client.try_pipeline(lines).unwrap_or_else(|error| panic!("{lines:?}: {error}"))
     }
 
     /// Sends lines between `MULTI` and `EXEC`, and returns the reply to `EXEC`.
     pub(super) fn exec(&mut self, lines: &[&str]) -> String {
-        self.pipeline(&[&["MULTI"], lines, &["EXEC"]].concat()).pop().expect("a reply for each line")
+        self.last_reply(&[&["MULTI"], lines, &["EXEC"]].concat())
+    }
+
+    /// Sends one command or one transaction, until it is not refused.
+    fn last_reply(&mut self, lines: &[&str]) -> String {
+        let may_repeat = !self.is_in_transaction;
+        wait_for(LIMIT, &format!("{:.100}", lines[0]), || {
+            let reply = self.pipeline(lines).pop().expect("a reply for each line");
+            if may_repeat && is_refused(&reply) { Err(reply) } else { Ok(reply) }
+        })
     }
 
     /// Sends each line, and compares its reply. Of an error, only the beginning need be given.
@@ -115,27 +126,18 @@ impl Connection<'_> {
 
 /// Runs the checks in order. The output of a failed test has the panic of each failed check.
 pub(super) fn run(plan: fn() -> Plan, checks: &[Check]) {
-    let (mut pending, mut failed) = (checks.to_vec(), 0);
-    for _ in 0..ATTEMPTS {
-        let cluster = Cluster::start(plan());
-        pending.retain(|check| {
-            cluster.had_timeout.store(false, Ordering::Relaxed);
-            let has_failed = catch_unwind(AssertUnwindSafe(|| check(&cluster))).is_err();
-            let may_retry = cluster.had_timeout.load(Ordering::Relaxed);
-            failed += usize::from(has_failed && !may_retry);
-            has_failed && may_retry
-        });
-        if pending.is_empty() || failed > 0 {
-            break;
-        }
-    }
-    assert!(failed == 0 && pending.is_empty(), "{failed} checks failed, and {} more after timeouts", pending.len());
+    let mut plan = plan();
+    // A later setting of the plan overrides it.
+    plan.sets.insert(0, LONG_TIMEOUT);
+    let cluster = Cluster::start(plan);
+    let failed = checks.iter().filter(|check| catch_unwind(AssertUnwindSafe(|| check(&cluster))).is_err()).count();
+    assert_eq!(failed, 0, "so many of {} checks failed", checks.len());
 }
 
 /// Runs `work` for all clients concurrently, each with its number, and returns the results in order.
 pub(super) fn concurrently<T: Send>(
-    clients: &mut [Connection<'_>],
-    work: impl Fn(usize, &mut Connection<'_>) -> T + Sync,
+    clients: &mut [Connection],
+    work: impl Fn(usize, &mut Connection) -> T + Sync,
 ) -> Vec<T> {
     thread::scope(|scope| {
         let work = &work;

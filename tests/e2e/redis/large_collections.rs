@@ -13,7 +13,7 @@ fn name(number: i64) -> String {
 }
 
 /// Sends `command` with the arguments of all numbers, in batches.
-fn fill(client: &mut Connection<'_>, command: &str, arguments: impl Fn(i64) -> String) {
+fn fill(client: &mut Connection, command: &str, arguments: impl Fn(i64) -> String) {
     for first in (0..COUNT).step_by(500) {
         let batch: Vec<String> = (first..first + 500).map(&arguments).collect();
         let reply = client.ask(&format!("{command} {}", batch.join(" ")));

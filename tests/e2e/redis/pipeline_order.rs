@@ -1,10 +1,10 @@
 //! A pipeline keeps the order of each key's commands: across shards, retries, and commands that need their handlers.
 //! Other clients see the commands on different keys in their order, too.
 
-use super::checks::{self, Cluster, concurrently, observe_during};
+use super::checks::{self, Cluster, concurrently, numbers, observe_during};
 use crate::support::{
     mesh::{Mesh, Plan},
-    resp::{Client, is_late, port},
+    resp::{Client, is_late, is_refused, port},
     wait::{LIMIT, wait_until},
 };
 use meshwork_core::rng::Rng;
@@ -133,7 +133,8 @@ fn a_read_waits_for_the_lock_before_it(cluster: &Cluster) {
         for _ in 0..100 {
             let replies = client.pipeline(&["SET lock 1 NX", "GET balance"]);
             if replies[0] == "+OK" {
-                let balance = replies[1].parse().unwrap_or(0) + 1;
+                let read = if is_refused(&replies[1]) { client.ask("GET balance") } else { replies[1].clone() };
+                let balance = if read == "nil" { 1 } else { numbers(&read)[0] + 1 };
                 client.expect(&[(&format!("SET balance {balance}"), "+OK"), ("DEL lock", ":1")]);
                 added += 1;
             }
@@ -147,15 +148,22 @@ fn a_read_waits_for_the_lock_before_it(cluster: &Cluster) {
 fn assert_pointer_follows(cluster: &Cluster, write_page: &str) {
     let (mut writer, mut reader, page) = (cluster.connect(0), cluster.connect(1), "p".repeat(70_000));
     let write = move || {
-        for number in 0..100 {
-            writer.pipeline(&[&format!("{write_page} page{number} {page}"), &format!("SET newest {number}")]);
-        }
+        let is_written = |number: &i64| {
+            let (page, pointer) = (format!("{write_page} page{number} {page}"), format!("SET newest {number}"));
+            !is_late(&writer.pipeline(&[&page, &pointer])[0])
+        };
+        Vec::from_iter((0..100).filter(is_written))
     };
-    observe_during(write, || {
-        if let Ok(newest) = reader.ask("GET newest").parse::<u32>() {
-            reader.expect(&[(&format!("EXISTS page{newest}"), ":1")]);
+    let mut missing = Vec::new();
+    let written = observe_during(write, || {
+        let newest = reader.ask("GET newest");
+        if newest != "nil" && reader.ask(&format!("EXISTS page{newest}")) != ":1" {
+            missing.extend(numbers(&newest));
         }
     });
+    // The pointer is also set after a write of its page has failed.
+    missing.retain(|number| written.contains(number));
+    assert!(missing.is_empty() && written.len() > 50, "of {} pages these were missing: {missing:?}", written.len());
 }
 
 #[test]

@@ -167,6 +167,11 @@ pub(crate) fn is_late(answer: &str) -> bool {
     ["-UNKNOWN", "-TIMEOUT", "-UNAVAILABLE", "-OVERLOADED"].iter().any(|code| answer.contains(code))
 }
 
+/// Whether an answer says that a command took too long, and that it has changed nothing.
+pub(crate) fn is_refused(answer: &str) -> bool {
+    ["-TIMEOUT", "-UNAVAILABLE", "-OVERLOADED"].iter().any(|code| answer.starts_with(code))
+}
+
 /// The port where a node takes Redis clients.
 pub(crate) fn port(node: &Node) -> u16 {
     node.says(&["redis://"]);

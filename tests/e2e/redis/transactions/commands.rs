@@ -32,7 +32,7 @@ pub(super) fn as_script(lines: &[&str]) -> String {
 
 /// Runs commands and then `TOO_LARGE`, in `MULTI` and as a script.
 #[track_caller]
-fn abort_after(client: &mut Connection<'_>, lines: &[&str]) {
+fn abort_after(client: &mut Connection, lines: &[&str]) {
     let lines = [lines, &[TOO_LARGE]].concat();
     for reply in [client.exec(&lines), client.ask(&as_script(&lines))] {
         assert!(reply.starts_with("-TOOLARGE"), "{reply}");

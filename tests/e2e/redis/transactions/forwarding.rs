@@ -21,7 +21,7 @@ fn forwarding_node(cluster: &Cluster, key: &str) -> usize {
     let (mut clients, line) = (cluster.clients(3), format!("{COUNT} {key}"));
     wait_for(LIMIT, "a node to forward", || {
         concurrently(&mut clients, |_, client| (0..5).for_each(|_| drop(client.ask(&line))));
-        let forwards = |client: &mut Connection<'_>| {
+        let forwards = |client: &mut Connection| {
             let before = forwarded(&mut client.client);
             client.ask(&line);
             forwarded(&mut client.client) > before
@@ -31,7 +31,7 @@ fn forwarding_node(cluster: &Cluster, key: &str) -> usize {
 }
 
 /// Repeats `check` with a client whose jobs on `key` are forwarded, until the claim has lasted through it.
-fn with_forwarding(cluster: &Cluster, key: &str, check: impl Fn(&mut Connection<'_>, usize)) {
+fn with_forwarding(cluster: &Cluster, key: &str, check: impl Fn(&mut Connection, usize)) {
     wait_until("the jobs of a check to be forwarded", || {
         let node = forwarding_node(cluster, key);
         let mut client = cluster.connect(node);

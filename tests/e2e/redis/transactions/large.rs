@@ -21,7 +21,7 @@ fn large_transactions_commit_whole() {
 }
 
 /// Calls a Lua `command` for each `i` up to `COUNT`.
-fn fill(client: &mut Connection<'_>, command: &str) {
+fn fill(client: &mut Connection, command: &str) {
     client.expect(&[(&format!("EVAL `for i = 1, {COUNT} do redis.call({command}) end return 1` 0"), ":1")]);
 }
 

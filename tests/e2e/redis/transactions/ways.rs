@@ -63,7 +63,7 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// Runs a command, and returns its reply. It also gets a read of the same key.
-type Way = fn(&mut Connection<'_>, &str, &str) -> String;
+type Way = fn(&mut Connection, &str, &str) -> String;
 
 const WAYS: [(&str, Way); 4] = [
     ("alone", |client, line, _| client.ask(line)),
@@ -77,7 +77,7 @@ fn only_item(reply: &str) -> String {
 }
 
 /// The type, the value and the TTL of a key. The TTL is rounded up to 10,000 s, which hides the time of the test.
-fn content(client: &mut Connection<'_>, key: &str, read: &str) -> (Vec<String>, i64) {
+fn content(client: &mut Connection, key: &str, read: &str) -> (Vec<String>, i64) {
     let reads = ["TYPE", "GET", read, "TTL"].map(|command| format!("{command} {key}"));
     let mut replies = client.pipeline(&reads.each_ref().map(String::as_str));
     let ttl = numbers(&replies.pop().unwrap())[0];
