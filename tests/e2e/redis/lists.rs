@@ -215,6 +215,7 @@ fn a_push_through_any_node_reaches_a_client_that_waits() {
             (0..2 * workers.len()).for_each(|_| drop(other.ask(&format!("RPUSH {list} end"))));
             workers.into_iter().flat_map(|worker| worker.join().expect("it ends")).collect()
         });
+        super::assert_distinct(done.iter());
         (!was_late.into_inner()).then_some(done)
     });
     done.sort_by_key(|job| job.parse::<usize>().expect("a number"));

@@ -37,6 +37,7 @@ use crate::support::{
     wait::{LIMIT, wait_for},
 };
 use std::{
+    collections::BTreeSet,
     io::{BufRead, BufReader, ErrorKind, Read, Write},
     net::TcpStream,
     path::Path,
@@ -316,9 +317,16 @@ fn alike(command: &[String], ours: &str, theirs: &str) -> bool {
     is_time && number(ours).zip(number(theirs)).is_some_and(|(ours, theirs)| ours > 0 && (ours - theirs).abs() <= 2)
 }
 
-/// The first outcome of a round in which no answer came too late. Each round needs keys of its own.
+/// The first outcome of a round in which no answer came too late. Each round needs keys of its own, and must itself
+/// check the promises that also hold with a late answer.
 fn in_time<T>(round: impl FnMut(usize) -> Option<T>) -> T {
     (0..5).find_map(round).expect("a round without a late answer")
+}
+
+#[track_caller]
+fn assert_distinct<'a>(answers: impl Iterator<Item = &'a String>) {
+    let mut seen = BTreeSet::new();
+    answers.for_each(|answer| assert!(seen.insert(answer), "two clients got {answer}"));
 }
 
 #[test]
@@ -360,13 +368,18 @@ fn compare(test: &str, nodes: u8, seconds: u64) {
             _ => multi_key::command(&mut draw),
         };
         let commands: Vec<_> = (0..PIPELINE).map(one).collect();
-        let mut answers = Vec::new();
-        // A round with a late answer is repeated. A command that is late each time is a difference.
-        for _ in 0..5 {
+        // A round with a late answer is judged up to it, and repeated. A command that is late each time differs.
+        for attempts_left in (0..5).rev() {
             ours.send(&commands);
             theirs.send(&commands);
-            answers = commands.iter().map(|_| (ours.read(), theirs.read())).collect();
-            if !answers.iter().any(|(ours, _)| is_late(ours)) {
+            let answers: Vec<_> = commands.iter().map(|_| (ours.read(), theirs.read())).collect();
+            let late = answers.iter().position(|(ours, _)| is_late(ours)).filter(|_| attempts_left > 0);
+            for (command, (ours, theirs)) in commands.iter().zip(&answers).take(late.unwrap_or(PIPELINE)) {
+                if !alike(command, ours, theirs) {
+                    differences.push(format!("{command:?}: here {ours}, Redis {theirs}"));
+                }
+            }
+            if late.is_none() {
                 break;
             }
             // Both go on from the same data: none.
@@ -375,11 +388,6 @@ fn compare(test: &str, nodes: u8, seconds: u64) {
                     let answer = client.ask("FLUSHDB");
                     if answer == "+OK" { Ok(()) } else { Err(answer) }
                 });
-            }
-        }
-        for (command, (ours, theirs)) in commands.iter().zip(&answers) {
-            if !alike(command, ours, theirs) {
-                differences.push(format!("{command:?}: here {ours}, Redis {theirs}"));
             }
         }
     }
@@ -476,6 +484,7 @@ fn each_caller_gets_its_own_number_and_transactions_run_in_order() {
             let callers: Vec<_> = (0..8).map(|_| scope.spawn(count)).collect();
             callers.into_iter().flat_map(|caller| caller.join().expect("it ends")).collect()
         });
+        assert_distinct(numbers.iter().filter(|answer| !is_late(answer)));
         (!numbers.iter().any(|answer| is_late(answer))).then_some(numbers)
     });
     numbers.sort_by_key(|answer| answer[1..].parse::<i64>().unwrap_or_else(|_| panic!("{answer}")));

@@ -354,6 +354,8 @@ fn what_clients_append_through_different_nodes_is_all_there() {
             clients.into_iter().flat_map(|client| client.join().expect("it ends")).collect()
         });
         let text = super::lists::connect(&mesh, 0).ask(&format!("GET text:{round}"));
+        // Each reply is the new length.
+        super::assert_distinct(answers.iter().filter(|answer| !super::is_late(answer)));
         let is_late = super::is_late(&text) || answers.iter().any(|answer| super::is_late(answer));
         (!is_late).then_some(text)
     });
@@ -393,6 +395,8 @@ fn of_clients_that_give_values_one_new_key_through_different_nodes_one_wins() {
         let is_open = told.iter().any(|answer| super::is_late(answer));
         assert!(winners == 1 || winners == 0 && is_open, "round {round}: {told:?}");
     }
+    let won = answers.iter().flatten().filter(|answer| *answer == ":1").count();
+    assert!(won > ROUNDS / 2, "only {won} rounds had a winner");
 }
 
 #[test]

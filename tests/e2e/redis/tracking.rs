@@ -5,7 +5,7 @@ use crate::support::{
     resp::{Client, Redis, port},
     wait::{LIMIT, wait_for, wait_until},
 };
-use std::{collections::BTreeMap, panic::catch_unwind};
+use std::collections::BTreeMap;
 
 /// Lines of a client that keeps values, each with what another client does then and with how many changes the first one
 /// hears of.
@@ -32,7 +32,7 @@ const TALK: &[(&str, &str, usize)] = &[
     ("GET a", "PEXPIRE a 200", 1),
     ("GET own", "", 0),
     ("SET own 2", "", 1),
-    ("SET short 1 PX 300", "", 0),
+    ("SET short 1 PX 2000", "", 0),
     ("GET short", "", 1),
     ("CLIENT TRACKING ON BCAST", "", 0),
     ("CLIENT TRACKING ON OPTIN", "", 0),
@@ -125,8 +125,9 @@ impl Keeper {
     }
 }
 
-/// A server's replies to `TALK`, and the invalidations that it sends.
-fn talk(port: u16, times: usize) -> Vec<String> {
+/// A server's replies to `TALK`, and the invalidations that it sends. The error is an invalidation of all keys.
+fn talk(port: u16, times: usize) -> Result<Vec<String>, String> {
+    let exact = |message: String| if message == ">[invalidate nil]" { Err(message) } else { Ok(message) };
     Keeper::connect(port, "").settle();
     let mut first = Keeper::connect(port, "BCAST PREFIX turn").client;
     let [mut keeper, mut other] = [(); 2].map(|()| Client::connect(port));
@@ -135,32 +136,34 @@ fn talk(port: u16, times: usize) -> Vec<String> {
     keeper.ask("DEL a b c h n none own short a:1 b:1 c:1");
     let mut said = Vec::new();
     for (line, then, changes) in TALK {
-        said.push(format!("{line}: {}", keeper.ask(line)));
+        said.push(format!("{line}: {}", exact(keeper.ask(line))?));
         if !then.is_empty() {
             other.ask(then);
         }
         for _ in 0..*changes {
-            said.push(keeper.read());
+            said.push(exact(keeper.read())?);
             // Of keys that it has not read it hears each time.
-            let again = if then.contains(':') { times - 1 } else { 0 };
-            assert!((0..again).all(|_| Some(&keeper.read()) == said.last()));
+            for _ in 0..if then.contains(':') { times - 1 } else { 0 } {
+                assert_eq!(Some(&exact(keeper.read())?), said.last());
+            }
         }
         // Changes are told in their order: those until now have arrived.
         other.ask("SET turn x");
-        (0..times).for_each(|_| assert_eq!(first.read(), ">[invalidate [turn]]"));
+        for _ in 0..times {
+            assert_eq!(exact(first.read())?, ">[invalidate [turn]]");
+        }
     }
-    said
+    Ok(said)
 }
 
 #[test]
 fn a_client_hears_of_what_it_keeps_as_from_redis() {
     let mesh = mesh(1);
     let Some(redis) = Redis::start("tracking", mesh.home(), &[]) else { return };
-    // The node tells of a write through itself at once, and again when it hears of it as the others do.
-    let (ours, theirs) = (port(&mesh.nodes[0]), talk(redis.port, 1));
     // On a busy machine the node may miss changes for a moment, and then invalidates all keys.
-    let is_alike = || catch_unwind(|| assert_eq!(talk(ours, 2), theirs)).is_ok();
-    assert!((0..3).any(|_| is_alike()), "it differs each time");
+    // The node tells of a write through itself at once, and again when it hears of it as the others do.
+    let ours = wait_for(LIMIT, "exact invalidations", || talk(port(&mesh.nodes[0]), 2));
+    assert_eq!(Ok(ours), talk(redis.port, 1));
 }
 
 #[test]

@@ -60,10 +60,11 @@ pub(super) fn import(run: &mut Run) {
     }
 }
 
-/// The command fails if a full cache has evicted a copied key. It is repeated then.
+/// With less memory than data, the command fails if a copied key was evicted or refused. It is repeated only then.
 fn import_from(site: &Site, source: &str) {
     wait_for(LIMIT, "an import", || {
         let ran = site.admin(&format!("import {source} -n {NAMESPACE} --keep-settings"));
+        assert!(ran.code() == 0 || site.setup.has_tier, "{ran:?}");
         if ran.code() == 0 { Ok(()) } else { Err(format!("{ran:?}")) }
     });
 }

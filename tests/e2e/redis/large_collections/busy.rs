@@ -5,7 +5,7 @@ use crate::support::{
     http,
     mesh::{Mesh, Plan},
     resp::{Client, is_late, port},
-    wait::{run, wait_until},
+    wait::{LIMIT, run, wait_for, wait_until},
 };
 use meshwork_client::{Profile, Tls};
 use std::collections::BTreeSet;
@@ -84,10 +84,11 @@ fn read_everywhere(mesh: &Mesh) {
         "XINFO STREAM stream FULL COUNT 0",
         "GEOSEARCH places FROMLONLAT 0 0 BYRADIUS 600 km",
     ] {
-        let reply = reader.ask(read);
-        if !is_late(&reply) {
-            assert_one_state(read, &reply);
-        }
+        let reply = wait_for(LIMIT, read, || match reader.ask(read) {
+            reply if is_late(&reply) => Err(reply),
+            reply => Ok(reply),
+        });
+        assert_one_state(read, &reply);
     }
     assert_one_state("HTTP", &over_http(mesh, "hash"));
     assert_one_state("get", &mesh.cli(&["get", "list", "-n", "db1"]).done().out);
