@@ -30,7 +30,7 @@ fn is_long() -> bool {
 /// One node, and a client that behaves well. A long run begins with a full cache.
 fn start() -> (Mesh, Client) {
     // On a busy machine a transaction waits long for the others.
-    let sets = vec!["resp.listen=127.0.0.1:0", "resp.transaction_timeout=25s"];
+    let sets = vec!["resp.listen=127.0.0.1:0", "resp.transaction_timeout=25s", "cluster.default_eviction=on"];
     let mesh = Mesh::start(Plan { nodes: 1, sets, ..Plan::default() });
     let (mut client, value) = (Client::connect(resp::port(&mesh.nodes[0])), "x".repeat(20_000));
     client.ask_until("SADD set member", ":");
