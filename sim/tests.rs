@@ -125,6 +125,11 @@ fn a_write_before_its_owners_know_of_a_link_may_expire_unsent() {
 }
 
 #[test]
+fn a_region_whose_clock_has_passed_an_expiry_keeps_the_renewal() {
+    assert_eq!(run(&Plan::of_seed(0xb0c2, Some(Mix::F25)), &Recording::default()).findings, []);
+}
+
+#[test]
 fn a_loaded_value_keeps_its_place_in_the_ring_when_its_hold_changes() {
     assert_eq!(run(&Plan::without_volatile(0x84034, None), &Recording::default()).findings, []);
 }

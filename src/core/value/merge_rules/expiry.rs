@@ -56,10 +56,11 @@ impl Head {
 }
 
 /// Whether `entry` is the same value as `expired`, with a later change of its expiry. The end of `expired` must then
-/// not clear it.
+/// not clear it. The tombstone of an expired value clears no successor at all, because a renewal may still follow.
 #[cold]
 pub(in crate::value) fn renews(entry: &Entry<'_>, expired: &Entry<'_>) -> bool {
-    let outlives = expired.expires_at.is_some_and(|end| entry.expires_at.is_none_or(|at| at > end));
+    let outlives = is_expired_tombstone(expired)
+        || expired.expires_at.is_some_and(|end| entry.expires_at.is_none_or(|at| at > end));
     let Some((head, _)) = Head::decode(entry.value()).filter(|_| outlives) else { return false };
     match Head::decode(expired.value()) {
         Some((old, _)) => {

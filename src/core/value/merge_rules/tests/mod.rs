@@ -256,6 +256,21 @@ fn a_renewal_revives_an_expired_value_but_no_overwritten_one() {
 }
 
 #[test]
+fn a_write_that_meets_the_end_of_its_value_does_not_undo_a_later_renewal() {
+    let mut regions = regions_with(Kind::String, Before::Shared);
+    regions.iter_mut().for_each(|region| region.held.as_mut().unwrap().expires_at = Some(Wall(100)));
+    let [ahead, busy, _] = &mut regions;
+    ahead.held.as_mut().unwrap().value = None;
+    busy.write(write(Class::Conditional, 7, 20));
+    assert_eq!(busy.shown(), Some((7.0, Some(Wall(100)))));
+    ahead.take(busy);
+    busy.write_key(None, Some(Wall(900)), Wall(30));
+    for joined in joins(&regions) {
+        assert_eq!(joined.shown(), Some((7.0, Some(Wall(900)))));
+    }
+}
+
+#[test]
 fn plain_writes_and_replies_have_the_old_encoding() {
     for kind in [Kind::Hash, Kind::SortedSet] {
         let [mut new, mut old, _] = Region::three(kind);
