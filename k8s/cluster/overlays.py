@@ -87,7 +87,6 @@ def production(mesh: Mesh) -> None:
     _apply(mesh, replicas=1, memory_mib=96)
     load = Load(mesh, Redis(mesh.redis_host, operators.issue_certificates(mesh), password, "meshwork-redis"))
     mesh.wait_ready()
-    mesh.admin("upgrade", "finalize")
     mesh.load_keys("native")
     with load.during("1 to 3 pods"):
         mesh.scale(3)

@@ -1,4 +1,4 @@
-"""The scenario that upgrades a release of 0.1.2, with the chart and the binary of that version."""
+"""The scenario that upgrades a release of 0.1.4, with the chart and the binary of that version."""
 import pathlib
 import shutil
 import socket
@@ -8,9 +8,9 @@ from api import Object
 from mesh import Mesh, expect, must_fail
 from programs import K8S, run_binary
 
-VERSION, COMMIT = "0.1.2", "a0890b63dcc0c24523a1fe6c1503203e47d5de88"
+COMMIT = "d3e17401c25636256399de939394673a4b35d867"
 # The appVersion of that chart.
-IMAGE_TAG = "0.1.0"
+IMAGE_TAG = "0.1.4"
 
 
 def export_release(work: pathlib.Path) -> bool:
@@ -19,7 +19,7 @@ def export_release(work: pathlib.Path) -> bool:
         return False
     archive = run_binary("git", "archive", "--prefix=released/", COMMIT, "k8s", cwd=K8S.parent)
     run_binary("tar", "-x", stdin=archive, cwd=work)
-    binary = subprocess.check_output(["bash", "tests/e2e/support/old-release", VERSION], cwd=K8S.parent, text=True)
+    binary = subprocess.check_output(["bash", "tests/e2e/support/old-release"], cwd=K8S.parent, text=True)
     shutil.copy(binary.strip(), work / "images" / IMAGE_TAG)
     return True
 
@@ -49,15 +49,16 @@ def _expect_binary(mesh: Mesh, tag: str) -> None:
 
 
 def upgrade(mesh: Mesh) -> None:
-    """A release of 0.1.2 keeps its names, selectors, disks, secrets and closed port over upgrades."""
+    """A release with `legacyDefaults` keeps its names, selectors, disks, secrets and closed port over upgrades."""
     mesh.create_certificates()
-    mesh.deploy("install", {}, chart=mesh.work / "released/k8s/chart")
+    mesh.deploy("install", {"legacyDefaults": True}, chart=mesh.work / "released/k8s/chart")
     _expect_binary(mesh, IMAGE_TAG)
     mesh.admin("namespace", "create", "kept", "--ack", "fsync")
     for namespace in ("default", "kept"):
         mesh.load_keys(namespace)
     before = _identity(mesh)
-    for step, flags in (("first", ()), ("second", ()), ("third", ("--reuse-values",))):
+    # Only the release's own record keeps its defaults then.
+    for step, flags in (("first", ("--reset-values",)), ("second", ()), ("third", ("--reuse-values",))):
         mesh.deploy("upgrade", {}, *flags)
         for part, found in _identity(mesh).items():
             expect(found, before[part], f"the {part} after the {step} upgrade")

@@ -23,7 +23,6 @@ tests:
       - {series: 'meshwork_partitions{job="meshwork", instance="a", state="short"}', values: '0x180'}
       - {series: 'meshwork_hints_pending{job="meshwork", instance="b"}', values: '0x60 800x5 0x115'}
       - {series: 'meshwork_tier_rings_down{job="meshwork", instance="b", reason="stalled"}', values: '0x60 1 0x119'}
-      - {series: 'meshwork_old_client_headers_total{job="meshwork", instance="a"}', values: '3x60 _x1 0x120'}
       - {series: 'meshwork_tier_wanted_budget_bytes{job="meshwork", instance="b"}', values: '0x180'}
       - {series: 'meshwork_tier_wanted_memory_bytes{job="meshwork", instance="b"}', values: '0x180'}
       - {series: 'meshwork_tier_degraded{job="meshwork", instance="a", reason="slow_disk"}', values: '0x62 1x15 0x100'}
@@ -45,7 +44,6 @@ tests:
       - {alertname: MeshworkRequestsFail, eval_time: 62m}
       - {alertname: MeshworkRequestsSlow, eval_time: 62m}
       - {alertname: MeshworkOutOfMemory, eval_time: 62m}
-      - {alertname: MeshworkOldClientGetsHeaders, eval_time: 62m}
       - {alertname: MeshworkTierDown, eval_time: 61m}
       - {alertname: MeshworkTierBudgetUsedUp, eval_time: 70m}
       - {alertname: MeshworkTierSkipsSmallValues, eval_time: 70m}
@@ -249,8 +247,6 @@ tests:
       - {series: 'meshwork_tier_rings_down{job="meshwork", instance="b", reason="failed"}', values: '2x90'}
       - {series: 'meshwork_tier_wanted_budget_bytes{job="meshwork", instance="b"}', values: '644245094400x90'}
       - {series: 'meshwork_tier_wanted_budget_bytes{job="meshwork", instance="a"}', values: '0x90'}
-      - {series: 'meshwork_old_client_headers_total{job="meshwork", instance="a"}', values: '0x90'}
-      - {series: 'meshwork_old_client_headers_total{job="meshwork", instance="b"}', values: '0x50 1x40'}
       - {series: 'meshwork_tier_wanted_memory_bytes{job="meshwork", instance="b"}', values: '12884901888x90'}
       - {series: 'meshwork_tier_wanted_memory_bytes{job="meshwork", instance="a"}', values: '0x90'}
       - {series: 'meshwork_tier_degraded{job="meshwork", instance="b", reason="slow_disk"}', values: '1x90'}
@@ -296,13 +292,6 @@ tests:
             exp_annotations:
               summary: "b keeps 800 writes for owners that do not take them"
               action: "Start the nodes that are down; if one is lost, run `meshwork node remove NAME --wait`."
-      - alertname: MeshworkOldClientGetsHeaders
-        eval_time: 61m
-        exp_alerts:
-          - exp_labels: {job: meshwork, instance: b, severity: warning}
-            exp_annotations:
-              summary: "b has sent a collection above 8 MiB to an old client; a backup of 0.1.1 lacks it"
-              action: "Upgrade Rust clients and the program that runs `meshwork backup`, and repeat the backup."
       - alertname: MeshworkTierDown
         eval_time: 61m
         exp_alerts:

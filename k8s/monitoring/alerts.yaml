@@ -192,14 +192,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps {{ $value }} writes for owners that do not take them"
           action: "Start the nodes that are down; if one is lost, run `meshwork node remove NAME --wait`."
-      - alert: MeshworkOldClientGetsHeaders
-        expr: increase(meshwork_old_client_headers_total[1h]) > 0
-        labels:
-          severity: warning
-          namespace: *kubernetes_namespace
-        annotations:
-          summary: "{{ $labels.instance }} has sent a collection above 8 MiB to an old client; a backup of 0.1.1 lacks it"
-          action: "Upgrade Rust clients and the program that runs `meshwork backup`, and repeat the backup."
       - alert: MeshworkTierDown
         expr: meshwork_tier_rings_down > 0
         for: 2m

@@ -272,7 +272,7 @@ impl Observer {
     pub fn has_links(&self, process: u32, namespace: NamespaceId) -> bool {
         let shards = self.observed.iter().filter(|(site, _)| site.process == process);
         let mut rules = shards.map(|(_, observed)| observed.view.as_ref()?.namespaces.get(namespace));
-        rules.all(|rules| rules.is_none_or(|rules| !rules.regions().is_empty()))
+        rules.all(|rules| rules.is_none_or(|rules| !rules.regions.is_empty()))
     }
 
     /// A client disconnected, so its open requests need no reply.

@@ -220,7 +220,7 @@ impl Replicas {
 
     /// A shard was given a view. A flush timestamp that has retired no longer stands for forgotten versions.
     pub fn on_view(&mut self, process: u32, view: &View) {
-        for known in view.namespaces.all().filter(|known| !known.namespace.regions().is_empty()) {
+        for known in view.namespaces.all().filter(|known| !known.namespace.regions.is_empty()) {
             self.linked.insert(known.id);
             let is_own = |(of, key): &(u32, Key)| (*of, key.0) == (process, known.id);
             let flushed =

@@ -54,6 +54,8 @@ pub fn check(history: &History) -> Verdict {
 fn is_explained(history: &History, evidence: &Evidence<'_>, op: &Op<'_>, end: &Complete) -> bool {
     let has = |conditions: &[Condition]| evidence.has(&evidence.involved(op), conditions, (op.invoke.t, end.t));
     match end.status.as_str() {
+        // Any machine can be the fallback of a dead owner (guarantees: "full fallback").
+        "out of memory" if !op.invoke.strict && has(&[Condition::Down]) && evidence.has_full_hints(end.t) => true,
         "out of memory" | "overloaded" => has(&[Condition::Full]),
         // The coordinator reports a full replica in this way.
         "unavailable" => !op.refused() && has(&[Condition::Full]),
@@ -108,6 +110,7 @@ mod tests {
             assert!(matches!(with(status, &[began(0, Condition::Full, 4)]), Verdict::Invalid(_)), "{status}");
             assert_eq!(with(status, &[began(0, Condition::Full, 1)]), Verdict::Valid, "{status}");
         }
+        assert!(matches!(with("out of memory", &[began(0, Condition::HintsFull, 4)]), Verdict::Invalid(_)));
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub enum Condition {
     Cloned,
     /// One of its shards has filled its memory, and has rejected a write.
     Full,
+    /// One of its shards has used half of the hints' share of its memory, so a long one may not fit.
+    HintsFull,
     /// Its node has two active layouts.
     Transition,
     /// Some machines are cut off from the others.

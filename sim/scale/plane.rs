@@ -11,7 +11,7 @@ use super::{
 };
 use crate::rng::{Purpose, Stream, below, draw};
 use crate::time::{MS, Time};
-use meshwork_core::{features::Feature, view::View};
+use meshwork_core::view::View;
 use std::collections::BTreeSet;
 
 /// Nodes start spread over so long.
@@ -71,9 +71,7 @@ fn found(plane: &mut Plane, settings: &Settings, row: &mut PlaneRow, progress: &
     row.founded_ms = wait(plane, FOUND_MAX, |view| view.agreed).map(|time| time / MS);
     row.founding_bytes = mean(&plane.traffic(), &[]).control;
     progress(&format!("{} whole nodes: agreed after {:?} ms", row.nodes, row.founded_ms));
-    wait(plane, FOUND_MAX, |view| view.is_on(Feature::SelfHealing));
     plane.pass(SETTLE);
-    progress(&format!("{} whole nodes: features are on", row.nodes));
 }
 
 /// The time until `holds` is true of all views; `None`: not within `limit`.

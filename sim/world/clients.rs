@@ -219,9 +219,9 @@ impl Cluster<'_> {
         };
         let consistency = self.consistency_of(&what);
         let deadline = retry::deadline(self.mesh_time(process), Duration::from_millis(what.deadline_ms.into()));
-        // Each fourth client is of an older version, and sends no options.
         let options = match what.act {
-            _ if what.client % 4 == 3 => RequestOptions::default(),
+            // Each fourth client waits for cold values.
+            Action::Get if what.client % 4 == 3 => RequestOptions::default(),
             Action::Get => RequestOptions { purpose: ReadPurpose::Cache, ..RequestOptions::default() },
             act => RequestOptions {
                 deadline: Some(deadline),

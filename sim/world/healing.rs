@@ -47,7 +47,6 @@ impl Cluster<'_> {
         self.chaos_from = self.at;
         self.observer.aside.allow_failures();
         self.run_until(self.at + 3_000 * MS);
-        self.finalize();
         self.serve_for(4_000 * MS);
         for step in &healing.steps {
             if self.has_failed() {

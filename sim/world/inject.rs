@@ -272,13 +272,6 @@ impl Cluster<'_> {
         }
     }
 
-    /// An administrator turns on the features that every node knows.
-    pub(super) fn finalize(&mut self) {
-        self.administer(&ClientControl::Change(LayoutChange::Finalize), |reply| {
-            matches!(reply, ControlReply::Changed(_))
-        });
-    }
-
     fn command(&mut self, change: LayoutChange) {
         let changed = |reply: &ControlReply| *reply == ControlReply::Changed(true);
         if self.administer(&ClientControl::Change(change), changed).is_some() {

@@ -607,10 +607,9 @@ impl<'p> Cluster<'p> {
         if config.races.is_some() {
             settings.healing = crate::scenario::defaults::healing();
         }
-        // The policy needs a feature, which a mesh has from its founding.
         settings.founding = config.spaces.iter().any(|space| space.volatile).then(|| Founding {
             defaults: MeshDefaults::fitting(config.memory),
-            eviction: "volatile",
+            eviction: meshwork_core::namespace::Eviction::Volatile,
             guards_tokens: false,
             first_database: None,
             namespace: None,

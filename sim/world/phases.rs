@@ -238,9 +238,9 @@ impl Cluster<'_> {
         namespace.ttl_default = space.ttl_default_ms;
         namespace.ack = space.ack;
         if space.volatile {
-            namespace = namespace.with_eviction_name("volatile").expect("it is a policy");
+            namespace.eviction = Eviction::Volatile;
         }
-        namespace.with_reads(if self.plan.config.has_leases { Reads::Leased } else { Reads::Quorum })
+        Namespace { reads: if self.plan.config.has_leases { Reads::Leased } else { Reads::Quorum }, ..namespace }
     }
 
     fn create(&mut self, process: u32, at: usize) -> bool {
@@ -256,9 +256,6 @@ impl Cluster<'_> {
     fn chaos(&mut self) {
         if self.has_failed() {
             return;
-        }
-        if self.plan.config.large_from.is_some() || self.plan.config.tier.is_some() {
-            self.finalize();
         }
         if self.plan.config.mix == Some(Mix::F28) {
             self.run_until(self.at + SETTLED);

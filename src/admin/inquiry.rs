@@ -25,7 +25,7 @@ pub(crate) enum Question {
 /// Why a question has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unanswered {
-    /// The node has an older version, or is embedded in another program.
+    /// The node does not know the question, or is embedded in another program.
     Unsupported,
     /// The inquirer may not ask this. A region has not added the inquiring one, or not linked the namespace to it.
     NotAllowed,

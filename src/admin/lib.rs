@@ -21,6 +21,8 @@ pub mod manage;
 pub mod members;
 pub mod monitor;
 pub mod rpc;
+#[cfg(test)]
+mod testing;
 pub mod units;
 pub mod value_json;
 

@@ -160,11 +160,6 @@ impl<'t> Filling<'t> {
             return Ok(Some(Outcome::Kept));
         }
         let most = target.value_max;
-        if !target.takes_large {
-            let text = format!("the collection is longer than the {most} bytes that its namespace allows (value_max)");
-            let hint = "turn on large collections with `meshwork upgrade finalize`";
-            return Err(Error::new(ErrorKind::TooLarge, text).with_hint(hint));
-        }
         if self.longest > most {
             let text = format!("an element is longer than the {most} bytes that its namespace allows (value_max)");
             return Err(Error::new(ErrorKind::TooLarge, text).with_hint("raise it with `meshwork namespace set`"));
@@ -263,8 +258,7 @@ mod tests {
         let (name, value) = &summary[0];
         for kind in [Kind::Hash, Kind::List, Kind::Stream] {
             let mesh = Mesh::fake();
-            let mut target = Target::new(&mesh, &NamespaceSettings::new("copy"), false, false);
-            target.takes_large = true;
+            let target = Target::new(&mesh, &NamespaceSettings::new("copy"), false, false);
             let mut filling = Filling::new(&target, KEY.as_bytes(), None);
             let part = || vec![Field { name, value, expires_at: None }];
             for _ in 0..2 {
@@ -282,8 +276,7 @@ mod tests {
     #[tokio::test]
     async fn an_interrupted_collection_is_replaced_and_a_complete_one_is_kept() {
         let mesh = Mesh::fake();
-        let mut target = Target::new(&mesh, &NamespaceSettings::new("copy"), true, false);
-        target.takes_large = true;
+        let target = Target::new(&mesh, &NamespaceSettings::new("copy"), true, false);
         push(&mut Filling::new(&target, KEY.as_bytes(), None), "a").await;
         for outcome in [Outcome::Copied, Outcome::Kept] {
             let mut filling = Filling::new(&target, KEY.as_bytes(), None);

@@ -6,7 +6,6 @@
 
 use crate::own_writes::OwnWrites;
 use meshwork_client::{Entry, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
-use meshwork_core::features::Feature;
 use meshwork_core::id::ActorId;
 use meshwork_core::time::Wall;
 use meshwork_core::value::field_expiry::hides_expiries;
@@ -71,8 +70,6 @@ pub(crate) struct Target {
     ttl_max: Option<Duration>,
     /// The longest value that the namespace allows.
     pub(crate) value_max: usize,
-    /// Whether a collection may exceed `value_max`.
-    pub(crate) takes_large: bool,
     /// Whether a read that misses asks all owners again, because R votes can miss the last copy of an evicted key.
     pub(crate) finds_single_copies: bool,
     /// No retry of a key starts after this time.
@@ -109,19 +106,12 @@ impl Target {
             dry_run,
             ttl_max: settings.ttl_max.map(Duration::from_millis),
             value_max: usize::try_from(settings.value_max).unwrap_or(usize::MAX),
-            takes_large: false,
             finds_single_copies: false,
             retry_for: Duration::MAX,
             is_full: AtomicBool::new(false),
             has_unknown_outcome: AtomicBool::new(false),
             own_writes: None,
         }
-    }
-
-    /// Asks the mesh whether it takes large collections.
-    pub(crate) async fn with_features(self, mesh: &Mesh) -> Result<Self, meshwork_admin::Error> {
-        let on = meshwork_admin::rpc::status(mesh).await?.upgrade.map(|features| features.on).unwrap_or_default();
-        Ok(Self { takes_large: on.iter().any(|name| name == Feature::LargeCollections.name()), ..self })
     }
 
     /// Runs `attempt` until it succeeds or may not be retried. Its argument says whether it has run before.
@@ -304,7 +294,7 @@ impl Target {
     ) -> Result<Outcome, Error> {
         let there = if self.dry_run && !self.keep { None } else { self.namespace.get_entry(key).await? };
         // An existing large collection may be incomplete, so `Filling` decides whether it stays.
-        if there.is_some() && self.keep && !(self.takes_large && bytes_of(edit) > self.value_max) {
+        if there.is_some() && self.keep && bytes_of(edit) <= self.value_max {
             return Ok(Outcome::Kept);
         }
         // Check the size before the existing value is deleted.

@@ -39,7 +39,6 @@ pub(crate) async fn namespace_name(mesh: &Mesh, given: Option<&String>, args: &C
     let begun = Instant::now();
     loop {
         let report = meshwork_admin::manage::mesh_settings::read(mesh).await?;
-        let Some(report) = report else { return Ok("default".to_owned()) };
         if !report.is_starting {
             return Ok(report.settings.database(0).unwrap_or("default").to_owned());
         }
@@ -124,18 +123,7 @@ pub(crate) fn unless_refused(reply: ControlReply) -> Result<ControlReply, Failur
                 failure
             })
         }
-        reply @ (ControlReply::Routing(_)
-        | ControlReply::Status(_)
-        | ControlReply::Owners(_)
-        | ControlReply::Created(_)
-        | ControlReply::Plan(_)
-        | ControlReply::Changed(_)
-        | ControlReply::Namespaces(_)
-        | ControlReply::Emptied(_)
-        | ControlReply::Traffic(_)
-        | ControlReply::Changes(_)
-        | ControlReply::Regions(_)
-        | ControlReply::Holds(_)) => Ok(reply),
+        reply => Ok(reply),
     }
 }
 

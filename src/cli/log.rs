@@ -31,9 +31,9 @@ fn filter(level: &str) -> Result<EnvFilter, Failure> {
 /// Sends log lines to stderr: text on a terminal, else JSON.
 pub(crate) fn start(level: &str, format: LogFormat) -> Result<SetLevel, Failure> {
     let text = match format {
-        LogFormat::Auto => std::io::stderr().is_terminal(),
         LogFormat::Text => true,
         LogFormat::Json => false,
+        _ => std::io::stderr().is_terminal(),
     };
     let colour = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) && std::io::stderr().is_terminal();
     let subscriber = tracing_subscriber::fmt().with_ansi(colour);

@@ -117,7 +117,7 @@ pub use bytes::Bytes;
 /// The types that calls take and return, from `meshwork_core`.
 pub use meshwork_core::{
     id::{ActorId, NamespaceId, NodeId},
-    namespace::{Ack, Eviction, ExtraSettings, MergeMode, Mode, Namespace as NamespaceSettings, NamespaceKind, Reads},
+    namespace::{Ack, Eviction, MergeMode, Mode, Namespace as NamespaceSettings, NamespaceKind, Reads, SendMode},
     time::Wall,
     value::{Hlc, NoStreamId, StreamId, Version},
     wire::{
@@ -126,30 +126,6 @@ pub use meshwork_core::{
         inspect::{HeldHint, Inspection, ReplicaCopy, ReplicaStanding},
     },
 };
-
-// Former names. A type alias warns its users, but `use Alias::*` cannot import variants. So enums are re-exported.
-
-/// The former name of [`ReplicaCopy`].
-#[deprecated(note = "renamed to `ReplicaCopy`")]
-#[doc(no_inline)]
-pub use meshwork_core::wire::inspect::ReplicaCopy as Held;
-/// The former name of [`SiblingValues`].
-#[deprecated(note = "renamed to `SiblingValues`")]
-pub type Seen = SiblingValues;
-/// The former name of [`QuorumInfo`].
-#[deprecated(note = "renamed to `QuorumInfo`")]
-pub type Worth = QuorumInfo;
-/// The former name of [`ExtraSettings`].
-#[deprecated(note = "renamed to `ExtraSettings`")]
-pub type Later = ExtraSettings;
-/// The former name of [`NamespaceKind`].
-#[deprecated(note = "renamed to `NamespaceKind`")]
-#[doc(no_inline)]
-pub use meshwork_core::namespace::NamespaceKind as Kind;
-/// The former name of [`ReplicaStanding`].
-#[deprecated(note = "renamed to `ReplicaStanding`")]
-#[doc(no_inline)]
-pub use meshwork_core::wire::inspect::ReplicaStanding as Standing;
 
 #[doc(hidden)]
 pub use api::permissions::Permissions;

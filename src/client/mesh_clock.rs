@@ -1,9 +1,8 @@
 //! The client's estimate of the mesh's time, for write deadlines, `ttl_left` and `age`. The local wall clock may be
 //! wrong, or may jump.
 //!
-//! A node reports the time in its `Welcome`, and with each routing refresh (every 10 s). Older nodes report it only in
-//! the `Welcome`. Between reports the estimate advances with the monotonic clock. Before the first report the local
-//! wall clock is used.
+//! A node reports the time in its `Welcome`, and with each routing refresh (every 10 s). Between reports the
+//! estimate advances with the monotonic clock. Before the first report the local wall clock is used.
 
 use meshwork_core::time::Wall;
 use std::{

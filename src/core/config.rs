@@ -1,9 +1,10 @@
 //! The settings of the core: for the cluster, for a node and for a shard. They are fixed while the process runs.
 
 use crate::{
+    features::FeatureSet,
     id::{ActorId, ClusterId, NodeId, ShardId},
     limits,
-    namespace::Ack,
+    namespace::{Ack, Eviction},
     value::Hlc,
 };
 use crate::{mesh_settings::MeshDefaults, namespace::Namespace};
@@ -63,8 +64,8 @@ pub struct HealingConfig {
 pub struct Founding {
     /// Its defaults.
     pub defaults: MeshDefaults,
-    /// The eviction policy of the namespace `default`, as in `Namespace::eviction_name`.
-    pub eviction: &'static str,
+    /// The eviction policy of the namespace `default`.
+    pub eviction: Eviction,
     /// See `MeshSettings::guards_tokens`.
     pub guards_tokens: bool,
     /// The namespace of database 0, if it is not `default`.
@@ -88,7 +89,7 @@ pub struct NodeConfig {
     pub may_resume: bool,
     /// The settings of self-healing.
     pub healing: HealingConfig,
-    /// The settings that a mesh gets if this node founds it. With `None` it gets those of the first release.
+    /// The settings that a mesh gets if this node founds it. With `None` it gets those of `Namespace::new`.
     pub founding: Option<Founding>,
     /// Drawn at each start.
     pub actor: ActorId,
@@ -121,6 +122,8 @@ pub struct NodeConfig {
     pub seed: u64,
     /// The commit that the program was built from, if known. It is only displayed.
     pub commit: Option<&'static str>,
+    /// The features that it announces. Tests of upgrades leave some out.
+    pub features: FeatureSet,
 }
 
 /// Settings of one shard.
@@ -205,6 +208,7 @@ impl NodeConfig {
             store: 0,
             seed: 1,
             commit: None,
+            features: FeatureSet::all(),
         }
     }
 }

@@ -3,7 +3,9 @@
 //! Every node announces the features that its version knows. The mesh remembers the newest announcement of each node,
 //! including down ones. A feature is *on* once all members have announced it and an operator has run `upgrade
 //! finalize`. It is never turned off again. Until then, every node can be downgraded and keeps its data. A new mesh
-//! has the features of 0.1.4 from its first layout, and turns on later ones by itself (`node::features`).
+//! needs no `finalize` (`node::features`).
+//!
+//! The features of 0.1.4 are the *baseline*. No code checks them, because a node links to no peer that lacks one.
 //!
 //! Code that uses a feature makes one of two checks:
 //!
@@ -28,64 +30,41 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const NAMES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 64;
 
-/// A feature that this version knows and an earlier one does not.
+/// The step for the operator of a node or a region without the baseline.
+pub const BASELINE_STEP: &str = "first upgrade to 0.1.4, and run `meshwork upgrade finalize`";
+
+/// The names of the baseline. Nodes of 0.1.4 use a feature only with peers that announce it.
+const BASELINE: [&str; 24] = [
+    "batches",
+    "channels",
+    "deadline-extensions",
+    "early-collection",
+    "encrypted-store",
+    "exact-times",
+    "field-expiry",
+    "forgotten-nodes",
+    "large-collections",
+    "large-stores",
+    "long-effects",
+    "merge-rules",
+    "namespace-limits",
+    "namespace-settings",
+    "read-leases",
+    "reclaim",
+    "refills",
+    "regions",
+    "retired-flushes",
+    "self-healing",
+    "state-changes",
+    "streams",
+    "transactions",
+    "typed-values",
+];
+
+/// A feature that this version knows and 0.1.4 does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
-    /// Namespaces may have settings that some nodes do not know: such nodes keep them and pass them on.
-    NamespaceSettings,
-    /// Values may be counters, hashes, sets, sorted sets, lists and HyperLogLogs. Older nodes treat them as strings,
-    /// and keep the newest.
-    TypedValues,
-    /// Nodes that were removed long ago are forgotten.
-    ForgottenNodes,
-    /// Pub/sub messages pass between nodes.
-    Channels,
-    /// Namespaces may limit their readers, writers and memory. Other nodes would ignore these limits.
-    NamespaceLimits,
-    /// Values may be streams. Other nodes take them for strings, and keep the newest.
-    Streams,
-    /// Tombstones and emptied collections may be collected early. Other nodes would accept late writes.
-    EarlyCollection,
-    /// Transactions lock keys and log their effects. Other nodes would ignore the locks.
-    Transactions,
-    /// Hash fields may expire. Other nodes take such a hash for a string, and keep the newest.
-    FieldExpiry,
-    /// Large collections live in trees, and replicate by deltas. Other nodes take their headers for strings.
-    LargeCollections,
-    /// A write may name its expiry as a point in time, and streams record the coordinator's time. Other nodes get a
-    /// TTL instead, and whole streams in place of patches.
-    ExactTimes,
-    /// With an SSD tier, a durable namespace may be larger than memory. An older version could not restore its store.
-    LargeStores,
-    /// A node with `encryption.keys` rewrites its plain store. An older version would set the result aside as damaged.
-    EncryptedStore,
-    /// Namespaces may be linked to other regions. Other nodes would keep no backlog, and collect tombstones too early.
-    Regions,
-    /// Owners remove expired hash fields and acknowledged stream entries. Other nodes do not know that mutation.
-    Reclaim,
-    /// A flush timestamp from before a link may retire. Other nodes would keep rejecting older versions.
-    RetiredFlushes,
-    /// The messages of one turn may share a frame. Other nodes get a frame for each.
-    Batches,
-    /// A transaction may write a long effect in parts, touch a string without its value, and send its scripts' times.
-    /// Other nodes do not know these steps.
-    LongEffects,
-    /// Derived writes of linked namespaces keep a merge state. Other nodes cannot decode such values.
-    MergeRules,
-    /// A node extends the deadline of a forwarded write while its value moves. Other nodes get a fixed deadline.
-    Extensions,
-    /// Layout changes go on without a dead member, and a removal may be undone. Other nodes would collect tombstones
-    /// that such a member lacks.
-    SelfHealing,
-    /// A collection that may replace an evicted one marks its expiry. Other nodes would stamp its next expiry
-    /// differently. Namespaces may also have `eviction = volatile` and `merge = sessions`, which other nodes ignore.
-    Refills,
-    /// Owners grant read leases. Other nodes would acknowledge writes that a holder lacks.
-    ReadLeases,
-    /// Control state travels as changes, and operators may change the mesh settings. Other nodes get the whole state,
-    /// and would ignore those settings.
-    StateChanges,
     /// The mesh settings have the certificates of nodes, and revoked ones. Other nodes would accept those.
     Revocations,
     /// A linked namespace may have volatile eviction. Other nodes would refuse all state that has one.
@@ -94,74 +73,28 @@ pub enum Feature {
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 26] = [
-        Self::NamespaceSettings,
-        Self::TypedValues,
-        Self::ForgottenNodes,
-        Self::Channels,
-        Self::NamespaceLimits,
-        Self::Streams,
-        Self::EarlyCollection,
-        Self::Transactions,
-        Self::FieldExpiry,
-        Self::LargeCollections,
-        Self::ExactTimes,
-        Self::LargeStores,
-        Self::EncryptedStore,
-        Self::Regions,
-        Self::Reclaim,
-        Self::RetiredFlushes,
-        Self::Batches,
-        Self::LongEffects,
-        Self::MergeRules,
-        Self::Extensions,
-        Self::SelfHealing,
-        Self::Refills,
-        Self::ReadLeases,
-        Self::StateChanges,
-        Self::Revocations,
-        Self::VolatileLinks,
-    ];
+    pub const ALL: [Self; 2] = [Self::Revocations, Self::VolatileLinks];
 
     /// The name on the wire and in output. It never changes.
     pub fn name(self) -> &'static str {
         match self {
-            Self::NamespaceSettings => "namespace-settings",
-            Self::TypedValues => "typed-values",
-            Self::ForgottenNodes => "forgotten-nodes",
-            Self::Channels => "channels",
-            Self::NamespaceLimits => "namespace-limits",
-            Self::Streams => "streams",
-            Self::EarlyCollection => "early-collection",
-            Self::Transactions => "transactions",
-            Self::FieldExpiry => "field-expiry",
-            Self::LargeCollections => "large-collections",
-            Self::ExactTimes => "exact-times",
-            Self::LargeStores => "large-stores",
-            Self::EncryptedStore => "encrypted-store",
-            Self::Regions => "regions",
-            Self::Reclaim => "reclaim",
-            Self::RetiredFlushes => "retired-flushes",
-            Self::Batches => "batches",
-            Self::LongEffects => "long-effects",
-            Self::MergeRules => "merge-rules",
-            Self::Extensions => "deadline-extensions",
-            Self::SelfHealing => "self-healing",
-            Self::Refills => "refills",
-            Self::ReadLeases => "read-leases",
-            Self::StateChanges => "state-changes",
             Self::Revocations => "revocations",
             Self::VolatileLinks => "volatile-links",
         }
     }
 
-    fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|feature| feature.name() == name)
-    }
-
     fn bit(self) -> u64 {
-        1 << self as u32
+        1 << (BASELINE.len() + self as usize)
     }
+}
+
+/// Each name that this version knows, with its bit in a `FeatureSet`.
+fn known_names() -> impl Iterator<Item = (&'static str, u64)> {
+    BASELINE.into_iter().chain(Feature::ALL.map(Feature::name)).zip((0..).map(|index| 1 << index))
+}
+
+fn bit_of(name: &str) -> Option<u64> {
+    known_names().find_map(|(known, bit)| (known == name).then_some(bit))
 }
 
 /// Some of the features that this version knows.
@@ -169,9 +102,12 @@ impl Feature {
 pub struct FeatureSet(u64);
 
 impl FeatureSet {
+    /// The features of 0.1.4.
+    pub const BASELINE: Self = Self((1 << BASELINE.len()) - 1);
+
     /// All features of this version.
     pub fn all() -> Self {
-        Self(u64::MAX >> (u64::BITS as usize - Feature::ALL.len()))
+        Self((1 << (BASELINE.len() + Feature::ALL.len())) - 1)
     }
 
     /// Whether `feature` is one of them.
@@ -179,11 +115,10 @@ impl FeatureSet {
     pub fn has(self, feature: Feature) -> bool {
         self.0 & feature.bit() != 0
     }
-}
 
-impl FromIterator<Feature> for FeatureSet {
-    fn from_iter<I: IntoIterator<Item = Feature>>(features: I) -> Self {
-        Self(features.into_iter().fold(0, |bits, feature| bits | feature.bit()))
+    /// Whether it has all features of 0.1.4.
+    pub fn has_baseline(self) -> bool {
+        self.0 & Self::BASELINE.0 == Self::BASELINE.0
     }
 }
 
@@ -198,30 +133,18 @@ pub struct FeatureNames {
 impl FeatureNames {
     /// The features that this build announces.
     pub fn own() -> Self {
-        Self { known: FeatureSet::all(), unknown: BTreeSet::new() }
-    }
-
-    /// The features that are on from a mesh's first layout. A founder may have missed a mesh of 0.1.4. Its nodes would
-    /// fence themselves if a later feature were on.
-    pub(crate) fn of_founding() -> Self {
-        let known = Feature::ALL.into_iter().filter(|feature| feature.bit() <= Feature::StateChanges.bit());
-        Self { known: known.collect(), unknown: BTreeSet::new() }
+        FeatureSet::all().into()
     }
 
     /// In alphabetical order.
     pub fn iter(&self) -> impl Iterator<Item = &str> {
-        let known = Feature::ALL.into_iter().filter(|feature| self.known.has(*feature)).map(|feature| feature.name());
+        let known = known_names().filter(|(_, bit)| self.known.0 & bit != 0).map(|(name, _)| name);
         self.unknown.iter().map(String::as_str).chain(known).collect::<BTreeSet<&str>>().into_iter()
     }
 
     /// Whether a feature of this name is among them.
     pub fn contains(&self, name: &str) -> bool {
-        Feature::named(name).map_or_else(|| self.unknown.contains(name), |feature| self.known.has(feature))
-    }
-
-    /// Whether there is none.
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        bit_of(name).map_or_else(|| self.unknown.contains(name), |bit| self.known.0 & bit != 0)
     }
 
     /// The features that this version knows.
@@ -244,12 +167,18 @@ impl FeatureNames {
     }
 }
 
+impl From<FeatureSet> for FeatureNames {
+    fn from(known: FeatureSet) -> Self {
+        Self { known, unknown: BTreeSet::new() }
+    }
+}
+
 impl From<Vec<String>> for FeatureNames {
     fn from(names: Vec<String>) -> Self {
         let mut all = Self::default();
         for name in names.into_iter().filter(|name| name.len() <= NAME_BYTES_MAX).take(NAMES_MAX) {
-            match Feature::named(&name) {
-                Some(feature) => all.known.0 |= feature.bit(),
+            match bit_of(&name) {
+                Some(bit) => all.known.0 |= bit,
                 None => drop(all.unknown.insert(name)),
             }
         }
@@ -268,24 +197,18 @@ impl From<FeatureNames> for Vec<String> {
 pub struct Build<'a> {
     /// Empty: unknown.
     pub version: &'a str,
-    /// `None` before 0.1.3, in embedded nodes, and in builds without git.
+    /// `None` in embedded nodes, and in builds without git.
     pub commit: Option<&'a str>,
 }
 
 impl<'a> Build<'a> {
-    /// Reads an announced version. 0.1.1 and 0.1.2 both announce "0.1.0", so their features tell them apart. 0.1.0
-    /// itself announces nothing.
-    pub fn of(announced: &'a str, knows: impl Fn(Feature) -> bool) -> Self {
-        let (version, commit) = match announced.split_once('+') {
-            Some((version, commit)) => (version, Some(commit)),
-            None if announced != "0.1.0" => (announced, None),
-            None if knows(Feature::Regions) => ("0.1.2", None),
-            None => ("0.1.1", None),
-        };
-        Self { version, commit }
+    /// Reads the result of `announced`.
+    pub fn of(announced: &'a str) -> Self {
+        let (version, commit) = announced.split_once('+').unzip();
+        Self { version: version.unwrap_or(announced), commit }
     }
 
-    /// The text to announce. The commit is part of it, because older nodes drop unknown fields of what they pass on.
+    /// The text to announce.
     pub fn announced(self) -> String {
         self.commit.map_or_else(|| self.version.to_owned(), |commit| format!("{}+{commit}", self.version))
     }
@@ -296,7 +219,7 @@ impl<'a> Build<'a> {
 pub struct Announcement {
     /// The process: a newer one may be of another version.
     pub incarnation: Hlc,
-    /// Its [`Build`]; empty: it is older than announcements.
+    /// Its [`Build`].
     pub version: String,
     /// The features that it knows.
     pub features: FeatureNames,
@@ -305,11 +228,11 @@ pub struct Announcement {
 impl Announcement {
     /// The version and the commit of the process.
     pub fn build(&self) -> Build<'_> {
-        Build::of(&self.version, |feature| self.features.known().has(feature))
+        Build::of(&self.version)
     }
 }
 
-/// All announcements, and the features that are on, as a mergeable state. The first version does not replicate it.
+/// All announcements, and the features that are on, as a mergeable state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Features {
     announced: BTreeMap<NodeId, Announcement>,
@@ -381,23 +304,6 @@ impl Features {
         }
         changed
     }
-
-    /// Equal states have equal digests.
-    pub fn digest(&self) -> u64 {
-        let mut hasher = blake3::Hasher::new();
-        for (node, said) in &self.announced {
-            hasher.update(&node.0.to_be_bytes()).update(&said.incarnation.0.to_be_bytes());
-        }
-        self.on.iter().for_each(|name| {
-            hasher.update(name.as_bytes()).update(&[0]);
-        });
-        if !is_never(&self.forgotten) {
-            hasher.update(&self.forgotten.0.to_be_bytes());
-        }
-        let mut first = [0; 8];
-        first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-        u64::from_be_bytes(first)
-    }
 }
 
 #[cfg(test)]
@@ -409,45 +315,24 @@ mod tests {
     }
 
     #[test]
-    fn every_feature_has_a_name_of_its_own_that_fits() {
-        let own = FeatureNames::own();
-        assert_eq!(own.iter().count(), Feature::ALL.len());
-        assert_eq!(own.known(), FeatureSet::all());
-        assert!(Feature::ALL.iter().all(|feature| own.known().has(*feature)));
-        assert!(!FeatureNames::default().known().has(Feature::NamespaceSettings));
+    fn every_feature_has_a_name_and_a_bit_of_its_own() {
+        assert_eq!(FeatureNames::own().iter().count(), BASELINE.len() + Feature::ALL.len());
+        for feature in Feature::ALL {
+            let alone = names(&[feature.name()]).known();
+            assert!(Feature::ALL.into_iter().all(|other| alone.has(other) == (other == feature)));
+            assert!(!FeatureSet::BASELINE.has(feature));
+        }
+    }
+
+    #[test]
+    fn the_baseline_needs_each_of_its_names() {
+        assert!(names(&BASELINE).known().has_baseline() && FeatureSet::all().has_baseline());
+        assert!(!names(&BASELINE[1..]).known().has_baseline() && !names(&BASELINE[..23]).known().has_baseline());
     }
 
     #[test]
     fn features_of_newer_versions_are_kept_by_name_and_known_to_nobody_here() {
-        let newer = names(&[
-            "batches",
-            "channels",
-            "deadline-extensions",
-            "early-collection",
-            "encrypted-store",
-            "exact-times",
-            "field-expiry",
-            "forgotten-nodes",
-            "from-the-future",
-            "large-collections",
-            "large-stores",
-            "long-effects",
-            "merge-rules",
-            "namespace-limits",
-            "namespace-settings",
-            "read-leases",
-            "reclaim",
-            "refills",
-            "regions",
-            "retired-flushes",
-            "revocations",
-            "self-healing",
-            "state-changes",
-            "streams",
-            "transactions",
-            "typed-values",
-            "volatile-links",
-        ]);
+        let newer = names(&Vec::from_iter(FeatureNames::own().iter().chain(["from-the-future"])));
         let again: FeatureNames = rmp_serde::from_slice(&rmp_serde::to_vec_named(&newer).unwrap()).unwrap();
         assert_eq!(again, newer);
         assert_eq!(again.known(), FeatureSet::all());
@@ -456,17 +341,9 @@ mod tests {
     }
 
     #[test]
-    fn versions_that_announce_the_same_number_are_told_apart_by_their_features() {
-        let read = |version: &str, features: &[&str]| {
-            let said = Announcement { incarnation: Hlc(1), version: version.to_owned(), features: names(features) };
-            format!("{} {:?}", said.build().version, said.build().commit)
-        };
-        assert_eq!(read("", &[]), " None");
-        assert_eq!(read("0.1.0", &["streams"]), "0.1.1 None");
-        assert_eq!(read("0.1.0", &["streams", "regions"]), "0.1.2 None");
-        assert_eq!(read("0.1.3", &["streams", "regions"]), "0.1.3 None");
-        let announced = Build { version: "0.2.0", commit: Some("0123abc") }.announced();
-        assert_eq!(read(&announced, &[]), "0.2.0 Some(\"0123abc\")");
+    fn an_announced_version_may_have_a_commit() {
+        assert_eq!(Build::of("0.1.4"), Build { version: "0.1.4", commit: None });
+        assert_eq!(Build::of("0.2.0+0123abc"), Build { version: "0.2.0", commit: Some("0123abc") });
     }
 
     #[test]
@@ -491,13 +368,16 @@ mod tests {
         for a in &states {
             for b in &states {
                 assert_eq!(joined(a, b), joined(b, a));
-                assert_eq!(joined(a, b).digest(), joined(b, a).digest());
                 for c in &states {
                     assert_eq!(joined(&joined(a, b), c), joined(a, &joined(b, c)));
                 }
             }
         }
         let (older, newer) = (&states[1], &states[2]);
-        assert!(joined(older, newer).announced(NodeId(1)).unwrap().features.is_empty(), "the newest process counts");
+        assert_eq!(
+            joined(older, newer).announced(NodeId(1)).unwrap().features,
+            names(&[]),
+            "the newest process counts"
+        );
     }
 }

@@ -66,8 +66,6 @@ stats! {
     machine_digest,
     /// Gauge of the node: 1 while `cluster.when_cut_off` takes it out of service.
     cut_off,
-    /// Gauge of the node: 1 if its mesh was founded with all features off, and they do not come on by themselves.
-    features_stay_off,
     /// Gauge of the node: nodes that ran in two processes at once, within the last 25 hours.
     nodes_copied,
     /// Entries that their owners have taken from this node after its absence.
@@ -124,10 +122,6 @@ stats! {
     pulled_bytes,
     /// Gauge: pulls that are running.
     pulls_running,
-    /// Reads that gave the header of a collection above 8 MiB to a client that may take it for the value.
-    old_client_headers,
-    /// Gauge of the node: shards with such a read in the last 25 hours.
-    old_client_headers_recent,
     /// Replica reads answered.
     replica_reads,
     /// Rounds of comparisons begun.
@@ -279,8 +273,6 @@ stats! {
     encryption_old_keys_of_copies,
     /// Gauge of the node: 1 if the last reload rejected the key file.
     encryption_keys_broken,
-    /// Gauge of the node: 1 while its store stays plain until `upgrade finalize`.
-    encryption_awaits_finalize,
     /// Gauge of the node: 1 while it rewrites its plain store.
     encryption_rewriting,
     /// Gauge of the node: the progress of that rewrite.

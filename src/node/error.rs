@@ -6,10 +6,14 @@ use std::{io, net::SocketAddr, path::PathBuf};
 
 /// Why a node did not start. Nothing is left running; fix the named problem and start again.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The configuration does not fit this host.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Config(Vec<ConfigProblem>),
+    /// The data directory has another `cluster.placement`.
+    #[error("{0}")]
+    Placement(ConfigProblem),
     /// The data directory cannot be used. A damaged store causes no error, because the node sets it aside.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -47,6 +51,7 @@ pub enum StartError {
 
 /// Why the data directory cannot be used. Nothing was changed in it.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum IdentityError {
     /// A file operation failed.
     #[error("{}: {source}; node.data_dir must be a directory this user may write", path.display())]

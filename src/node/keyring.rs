@@ -21,8 +21,6 @@ pub(crate) enum StoreState {
     /// The store is encrypted, or the node has none.
     #[default]
     Encrypted,
-    /// The store is plain until the feature `encrypted-store` is on.
-    AwaitsFinalize,
     /// The store is plain, and its encrypted copy is being written.
     Rewriting { percent: u64 },
     /// The store is plain, and the last attempt to rewrite it failed.
@@ -64,8 +62,6 @@ struct State {
     used: BTreeMap<&'static str, BTreeSet<KeyId>>,
     /// Whether the last reload rejected the file.
     is_broken: bool,
-    /// Whether the feature `encrypted-store` is on; `None` until the control plane runs.
-    may_rewrite: Option<bool>,
     store: StoreState,
     /// By the part that has found them.
     old_copies: BTreeMap<&'static str, OldCopies>,
@@ -78,7 +74,6 @@ impl Keyring {
             keys: Arc::new(Keys::read(path)?),
             used: BTreeMap::new(),
             is_broken: false,
-            may_rewrite: None,
             store: StoreState::default(),
             old_copies: BTreeMap::new(),
         })))
@@ -103,15 +98,6 @@ impl Keyring {
         self.state().used.entry(part).or_default().insert(id);
     }
 
-    /// Whether a plain store may be rewritten; `None`: it is not known yet.
-    pub(crate) fn may_rewrite(&self) -> Option<bool> {
-        self.state().may_rewrite
-    }
-
-    pub(crate) fn set_may_rewrite(&self, may_rewrite: bool) {
-        self.state().may_rewrite = Some(may_rewrite);
-    }
-
     pub(crate) fn set_store(&self, store: StoreState) {
         self.state().store = store;
     }
@@ -134,7 +120,6 @@ impl Keyring {
         stats.encryption_plain_copies = state.old_copies.values().map(|copies| copies.plain).sum();
         match state.store {
             StoreState::Encrypted => {}
-            StoreState::AwaitsFinalize => stats.encryption_awaits_finalize = 1,
             StoreState::Rewriting { percent } => {
                 (stats.encryption_rewriting, stats.encryption_rewritten_percent) = (1, percent);
             }

@@ -73,7 +73,3 @@ pub use storage::contains_panics;
 pub use telemetry::hot_and_slow::SLOW_LOG;
 #[doc(hidden)]
 pub use worker::resident::bound_resident_memory;
-
-/// The former name of [`ConfigProblem`].
-#[deprecated(note = "renamed to `ConfigProblem`")]
-pub type Problem = ConfigProblem;

@@ -169,7 +169,8 @@ fn start(config: Config) -> Result<NodeHandle, StartError> {
         node: identity.node,
         known: identity.known,
         may_resume: config.node.data_dir.is_none() && config.replaces_by_name(),
-        healing: config.healing,
+        healing: config.cluster.healing,
+        features: meshwork_core::features::FeatureSet::all(),
         founding: Some(worker::control_plane::mesh_settings::founding(&config.for_founding())),
         actor,
         name: config.node.name.clone(),
@@ -351,13 +352,10 @@ fn open_block(config: &Config, certificate: &Identity) -> Result<Vec<BoundThread
 }
 
 fn open(config: &Config, certificate: &Identity, number: u16, address: SocketAddr) -> Result<BoundThread, StartError> {
-    let (memory, usual) = (config.memory.bytes() / u64::from(config.node.shards), TransportOptions::default());
-    let options = TransportOptions {
-        post_quantum: config.tls.post_quantum,
-        connections_max: link_memory::connections_max(memory, usual.connections_max),
-        receive_window: link_memory::first_window(memory),
-        ..usual
-    };
+    let (memory, mut options) = (config.memory.bytes() / u64::from(config.node.shards), TransportOptions::default());
+    options.post_quantum = config.tls.post_quantum;
+    options.connections_max = link_memory::connections_max(memory, options.connections_max);
+    options.receive_window = link_memory::first_window(memory);
     let (name, certificate) = (config.node.name.clone(), certificate.clone());
     let (sender, receiver) = mpsc::channel();
     let (go, goes) = oneshot::channel::<ShardStart>();
@@ -447,7 +445,7 @@ async fn run(go: ShardStart, endpoint: Endpoint) {
     let (mut shard, newest) = storage::fill(&config, tier, &records, &fed, || shared.clocks.now(), alive);
     control.iter_mut().for_each(|control| control.on_restored(newest));
     shard.set_cache_reserve(shared.config.borrow().cache_reserve);
-    shard.set_transfer_rate(shared.config.borrow().transfer_rate);
+    shard.set_transfer_rate(shared.config.borrow().node.transfer_rate);
     shard.start_predictions();
     drop(fed);
     let (partitions, memory) = (config.partitions, config.memory);

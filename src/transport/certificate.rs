@@ -28,6 +28,7 @@ pub const AUTHORITY_DAYS: i64 = 3650;
 
 /// Why a certificate could not be issued, read or written.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum CertificateIssueError {
     /// A name that does not fit a certificate.
     #[error(transparent)]

@@ -39,6 +39,7 @@ const INVITATION_WINDOW: u32 = 128 << 10;
 
 /// The buffer sizes that the kernel granted a socket, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SocketReport {
     /// The requested size of each buffer.
     pub asked: usize,

@@ -8,6 +8,7 @@ use std::{net::SocketAddr, time::Duration};
 
 /// Why an endpoint could not be opened or reloaded. Nothing has changed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum EndpointError {
     /// Another process holds the port.
     #[error(
@@ -35,6 +36,7 @@ pub enum EndpointError {
 
 /// Why a link was not made or has ended. `Display` is one line for a log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum LinkError {
     /// The address cannot be dialled at all.
     #[error("cannot dial {address}: {reason}")]

@@ -27,6 +27,7 @@ const CARRY_KEPT: usize = 256 << 10;
 
 /// Largest payloads, in bytes. Both ends must agree: the sender picks the stream by them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct FrameLimits {
     /// On `small`; default 64 KiB. A larger frame goes to `bulk`.
     pub small: usize,
@@ -42,6 +43,7 @@ impl Default for FrameLimits {
 
 /// Why a frame could not be read or queued. A bad frame ends its stream: close the link.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum FrameError {
     /// A length of zero.
     #[error("a frame of length zero")]

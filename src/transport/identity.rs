@@ -59,6 +59,7 @@ impl fmt::Display for Role {
 
 /// The name inside a certificate. `Display` is the URI, `FromStr` its inverse.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub struct PeerIdentity {
     /// Name of the cluster.
     pub cluster: String,
@@ -149,6 +150,7 @@ impl TlsFiles {
 
 /// Why an identity cannot be used. Nothing has changed. Correct the files and retry.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum IdentityError {
     /// A file is missing or may not be read.
     #[error("cannot read {}: {source}; check the path and that this user may read it", path.display())]

@@ -89,23 +89,3 @@ pub use text::{TextError, decode_text};
 pub use tls::{ALPN, PostQuantum};
 pub use tokens::{Caller, NewToken, Right, Rights, TokenFile, TokenFileError, TokenHash, Tokens, redact_tokens};
 pub use trace::TraceContext;
-
-/// The former name of [`HttpsAcceptor`].
-#[cfg(feature = "web")]
-#[deprecated(note = "renamed to `HttpsAcceptor`")]
-pub type WebAcceptor = HttpsAcceptor;
-
-/// The former name of [`HttpsHandshake`].
-#[cfg(feature = "web")]
-#[deprecated(note = "renamed to `HttpsHandshake`")]
-pub type WebHandshake = HttpsHandshake;
-
-/// The former name of [`HttpsStream`].
-#[cfg(feature = "web")]
-#[deprecated(note = "renamed to `HttpsStream`")]
-pub type WebStream = HttpsStream;
-
-/// The former name of [`Http3Endpoint`].
-#[cfg(feature = "http3")]
-#[deprecated(note = "renamed to `Http3Endpoint`")]
-pub type WebEndpoint = Http3Endpoint;

@@ -36,6 +36,7 @@ pub const DATAGRAM_BYTES_MAX: usize = 1100;
 const BULK_OPENING: &[u8] = &[0];
 
 /// A fresh link: its sending half, its readers, and the first frame of the other side.
+#[non_exhaustive]
 pub struct Established {
     /// The handle for sending and closing.
     pub link: Link,
@@ -76,6 +77,7 @@ impl Drop for Inner {
 
 /// Counters of one link since it was made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LinkStats {
     /// Smoothed round trip.
     pub rtt: Duration,
@@ -95,6 +97,7 @@ pub struct LinkStats {
 
 /// Why a datagram was not sent. A sent datagram may still be lost silently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum DatagramError {
     /// Above `DATAGRAM_BYTES_MAX`.
     #[error("a datagram of {0} bytes, the limit is {DATAGRAM_BYTES_MAX}")]
@@ -271,11 +274,7 @@ impl Link {
     /// link. `bulk` is finished first. `small` accepts frames until then, for replies to requests that still arrive.
     pub async fn finish(&self, code: u32, reason: &str, within: Duration) {
         let in_order = async {
-            // A finished stream signals that the link is about to close. Older versions close the link at the first
-            // finished stream, so the frames on `small` get time to arrive before `bulk` ends.
-            self.flush();
-            self.0.small.drained(0).await;
-            tokio::time::sleep(2 * self.rtt()).await;
+            // A finished stream signals that the link is about to close.
             self.0.bulk.finish(&self.0.connection).await;
             self.0.small.finish(&self.0.connection).await;
         };

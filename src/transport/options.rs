@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 /// Settings of an endpoint. The default suits nodes and clients alike.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct TransportOptions {
     /// Key exchange; default preferred.
     pub post_quantum: PostQuantum,

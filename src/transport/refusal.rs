@@ -17,6 +17,7 @@ const TEXT_BYTES_MAX: usize = 400;
 
 /// The kinds of refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RefusalReason {
     /// Signed by an authority the other side does not have.
     UnknownAuthority,

@@ -35,6 +35,7 @@ type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// Whether a link requires a post-quantum key exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum PostQuantum {
     /// X25519MLKEM768 where both can, X25519 otherwise.
     #[default]

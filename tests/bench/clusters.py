@@ -91,6 +91,6 @@ def mesh(stack: ExitStack, binary: str, reads: str = "leased") -> tuple[Cluster,
     """Three nodes with R = W = 2. The default of `reads` is that of `meshwork init`."""
     nodes = ClusterNodes(binary, pathlib.Path(Servers(stack).folder, "mesh"), reads)
     stack.callback(nodes.kill_all)
-    nodes.start().admin("upgrade", "finalize")
+    nodes.start()
     time.sleep(SETTLED)
     return Cluster({port: it.pid for port, it in zip(nodes.redis_ports, nodes.processes, strict=False)}), nodes

@@ -90,8 +90,6 @@ def mesh_of(binary: str, nodes: int) -> Iterator[Nodes]:
     ):
         mesh.start()
         time.sleep(SETTLED)
-        mesh.admin("upgrade", "finalize")
-        time.sleep(1)
         yield mesh
         # A graceful stop takes seconds for each node.
         for number in mesh.running():

@@ -123,7 +123,7 @@ def main() -> int:
         tempfile.TemporaryDirectory() as folder,
         contextlib.closing(LoadedMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", 2)) as mesh,
     ):
-        mesh.start_finalized()
+        mesh.start_with_admin()
         time.sleep(SETTLED)
         print("| fault | reads | leased (%) | write p50 (ms) | p99 | slowest | failed | stale; after a timeout |")
         print("|---|---|" + "--:|" * 6)

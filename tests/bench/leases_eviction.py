@@ -55,7 +55,7 @@ def measure(binary: str, reads: str) -> str:
         tempfile.TemporaryDirectory() as folder,
         contextlib.closing(LoadedMesh(binary, f"{folder}/mesh", 3, "64MiB")) as mesh,
     ):
-        mesh.start_finalized()
+        mesh.start_with_admin()
         mesh.admin("namespace", "set", "default", "--reads", reads, "--eviction", "on")
         time.sleep(SETTLED)
         with contextlib.closing(Client(0)) as client:

@@ -1,9 +1,8 @@
 """Tests docs/reference/merge-rules.md at the Redis ports of two regions of three nodes, 75 ms apart.
 
-    merge_rules.py target/debug/meshwork [--old BINARY]
+    merge_rules.py target/debug/meshwork
 
 Each case runs as plain commands, in `MULTI`, in a script with a second key, and on a large collection. It needs root.
-With `--old`, a region of 0.1.2 is linked afterwards.
 """
 import argparse
 import contextlib
@@ -121,13 +120,13 @@ def wait_for_none(region: Region, differences: Callable[[], list[str]]) -> None:
 
 @contextlib.contextmanager
 def linked_regions(binary: pathlib.Path, folder: pathlib.Path) -> Iterator[list[Region]]:
-    """The regions eu and us. Their network also has a place for a region `old`."""
+    """The regions eu and us."""
     with contextlib.ExitStack() as stack:
-        network = Network(["eu", "us", "old"], {("eu", "us"): 0.075, ("eu", "old"): 0.075})
+        network = Network(["eu", "us"], {("eu", "us"): 0.075})
         stack.callback(network.close)
         made = (Region(binary, folder, network, name) for name in ("eu", "us"))
         regions = [stack.enter_context(contextlib.closing(region)) for region in made]
-        in_parallel(Region.found, regions)
+        in_parallel(Region.start, regions)
         in_parallel(lambda region: region.link(regions, ["default"]), regions)
         drain(regions)
         yield regions
@@ -160,24 +159,6 @@ def check_cases(eu: Region, us: Region) -> None:
     say(f"{len(runs)} cases merge as the page says")
 
 
-def check_old_region(eu: Region, us: Region, old: Region) -> None:
-    """New writes cross in the old encodings, and values with a merge state wait for the upgrade."""
-    old.found()
-    old.link([eu], ["default"])
-    eu.link([us, old], ["default"])
-    eu.wait("a refusal", lambda: any(finding["rule"] == "region_refused" for finding in eu.findings()), LIMIT, every=1)
-    eu.connect().pipeline([["HINCRBY", "hash", "f", 5], ["INCR", "count"], ["EXPIRE", "count", 900]])
-    client = old.connect()
-    reads = [["HGET", "hash", "f"], ["GET", "count"], ["EXISTS", "plain:1", "large:1", "plain:4"]]
-    old.wait("the old encodings, and no others", lambda: client.pipeline(reads) == ["5", "1", 0], LIMIT)
-    old.stop(0)
-    old.binary = eu.binary
-    old.found()
-    client = old.connect()
-    old.wait("the entries that have waited", lambda: client.pipeline(reads) == ["5", "1", 3], LIMIT)
-    say("a region of 0.1.2 gets the old encodings, and the rest after its upgrade")
-
-
 def run_test(name: str, test: Callable[[pathlib.Path], None]) -> int:
     """Gives a test a folder, and returns the exit status."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
@@ -196,15 +177,11 @@ def run_test(name: str, test: Callable[[pathlib.Path], None]) -> int:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=pathlib.Path)
-    parser.add_argument("--old", type=pathlib.Path, help="the binary of 0.1.2; see tests/e2e/support/old-release")
     arguments = parser.parse_args()
 
     def test(folder: pathlib.Path) -> None:
         with linked_regions(arguments.binary.resolve(), folder) as (eu, us):
             check_cases(eu, us)
-            if arguments.old:
-                with contextlib.closing(Region(arguments.old.resolve(), folder, eu.network, "old", nodes=1)) as old:
-                    check_old_region(eu, us, old)
 
     return run_test("merge-rules", test)
 

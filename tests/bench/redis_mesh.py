@@ -30,9 +30,9 @@ class RedisMesh(Mesh):
     def admin(self, *words: str) -> None:
         run(self.as_admin(*words), 60)
 
-    def start_finalized(self) -> None:
+    def start_with_admin(self) -> None:
         run([self.binary, "cert", "admin", "root", "--dir", str(self.pki)], 30)
-        self.start().admin("upgrade", "finalize")
+        self.start()
 
 
 def enter_own_network() -> None:

@@ -219,7 +219,7 @@ def measure_all(binary: pathlib.Path, folder: pathlib.Path, scale: Scale) -> lis
             prefix = ["taskset", "--cpu-list", ",".join(map(str, its_cores))]
             region = Region(binary, folder, network, name, memory="1GiB", prefix=prefix)
             regions[name] = stack.enter_context(contextlib.closing(region))
-        in_parallel(Region.found, regions.values())
+        in_parallel(Region.start, regions.values())
         twin = regions.pop("twin")
         in_parallel(lambda region: region.link(regions.values(), ["default"]), regions.values())
         os.sched_setaffinity(0, near)

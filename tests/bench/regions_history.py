@@ -1,12 +1,12 @@
 """The history test of regions: three regions of three nodes, with round trips of 30, 80 and 150 ms, under faults.
 
-    regions_history.py target/debug/meshwork [--old BINARY] [--only history|bad-peers] [--seed N]
+    regions_history.py target/debug/meshwork [--only history|bad-peers] [--seed N]
 
 `history`: Redis clients work in all regions, during a cut link, a cut-off region, a rolling restart and the loss of a
 region. After each fault the regions must agree, and regions_checker.py judges everything that the clients saw.
 
-`bad-peers`: `meshwork check` must name a region whose clock is an hour ahead, one behind a slow link, and one that runs
-the version `--old`. None of them may fail a local write. The wrong clock needs libfaketime.
+`bad-peers`: `meshwork check` must name a region whose clock is an hour ahead, and one behind a slow link. Neither
+may fail a local write. The wrong clock needs libfaketime.
 
 The test needs root. After a failure it keeps the nodes' logs and the history, and prints their folder.
 """
@@ -233,7 +233,7 @@ class Scenario:
         self.final_reads: list[Operation] = []
 
     def build(self, region: Region) -> None:
-        region.found()
+        region.start()
         for namespace, settings in LINKED.items():
             region.command("namespace", "create", namespace, *settings)
         region.link(self.regions, LINKED)
@@ -394,39 +394,35 @@ def history_test(binary: pathlib.Path, folder: pathlib.Path, seed: int) -> None:
             raise
 
 
-def bad_peers_test(binary: pathlib.Path, folder: pathlib.Path, old: pathlib.Path | None) -> None:
+def bad_peers_test(binary: pathlib.Path, folder: pathlib.Path) -> None:
     """The region `home` links one namespace to each bad peer. All regions have one node."""
     # The word that the finding about each peer must have, and how the peer runs.
-    peers: dict[str, tuple[str, pathlib.Path, list[str]]] = {"narrow": ("slower", binary, [])}
+    peers: dict[str, tuple[str, list[str]]] = {"narrow": ("slower", [])}
     if libraries := glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1"):
         wrong_clock = ["env", f"LD_PRELOAD={libraries[0]}", "FAKETIME=+1h", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
-        peers["hasty"] = ("clock", binary, wrong_clock)
+        peers["hasty"] = ("clock", wrong_clock)
     else:
         print("SKIPPED: regions with a wrong clock: libfaketime is not installed")
-    if old:
-        peers["legacy"] = ("upgrade", old, [])
-    else:
-        print("SKIPPED: regions with an older version: --old names no binary")
     with contextlib.ExitStack() as stack:
         network = Network(["home", *peers], {("home", name): 0.030 for name in peers})
         stack.callback(network.close)
 
-        def region(name: str, program: pathlib.Path, prefix: list[str]) -> Region:
-            made = Region(program, folder, network, name, nodes=1, databases=[UNLINKED, *peers], prefix=prefix)
+        def region(name: str, prefix: list[str]) -> Region:
+            made = Region(binary, folder, network, name, nodes=1, databases=[UNLINKED, *peers], prefix=prefix)
             return stack.enter_context(contextlib.closing(made))
 
-        home = region("home", binary, [])
-        others = [region(name, program, prefix) for name, (_, program, prefix) in peers.items()]
-        in_parallel(Region.found, [home, *others])
+        home = region("home", [])
+        others = [region(name, prefix) for name, (_, prefix) in peers.items()]
+        in_parallel(Region.start, [home, *others])
         writers = []
         for other in others:
-            for side in [home] if other.name == "legacy" else [home, other]:
+            for side in [home, other]:
                 side.command("namespace", "create", other.name)
                 side.link([home, other], [other.name])
                 writers.append(stack.enter_context(contextlib.closing(side.connect(0, other.name))))
         network.throttle("home", "narrow", 10_000)
         say(f"home is linked to {', '.join(peers)}")
-        numbers, unnamed = itertools.count(), {name: word for name, (word, _, _) in peers.items()}
+        numbers, unnamed = itertools.count(), {name: word for name, (word, _) in peers.items()}
 
         def write(client: Client) -> None:
             key = f"key:{next(numbers)}"
@@ -454,7 +450,6 @@ def bad_peers_test(binary: pathlib.Path, folder: pathlib.Path, old: pathlib.Path
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=pathlib.Path)
-    parser.add_argument("--old", type=pathlib.Path, help="a binary without regions; see tests/e2e/support/old-release")
     parser.add_argument("--only", choices=["history", "bad-peers"])
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="it selects the commands")
     arguments = parser.parse_args()
@@ -465,7 +460,7 @@ def main() -> int:
             say(f"seed {arguments.seed}")
             history_test(binary, folder, arguments.seed)
         if arguments.only != "history":
-            bad_peers_test(binary, folder, arguments.old and arguments.old.resolve())
+            bad_peers_test(binary, folder)
     except Missing as reason:
         print(f"SKIPPED: regions: {reason}")
     except (Failed, OSError) as error:

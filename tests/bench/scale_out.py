@@ -102,7 +102,7 @@ def start_sides(stack: ExitStack, binary: str, nodes: int, shards: int) -> dict[
     servers = Servers(stack)
     primaries = [servers.redis(REDIS_SERVER, replicas=2) for _ in range(nodes * shards)]
     mesh = stack.enter_context(closing(ClusterMesh(binary, f"{servers.folder}/mesh", nodes, "512MiB", shards)))
-    mesh.start_finalized()
+    mesh.start_with_admin()
     time.sleep(SETTLED)
     members = [Server(FIRST_REDIS_PORT + number, [it.pid], REDIS) for number, it in enumerate(mesh.processes)]
     connections, chance = CONNECTIONS_PER_SHARD * nodes * shards, random.Random(2)

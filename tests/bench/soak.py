@@ -79,7 +79,7 @@ def main() -> int:
         tempfile.TemporaryDirectory() as folder,
         closing(RedisMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, MEMORY_LIMIT)) as mesh,
     ):
-        mesh.start_finalized()
+        mesh.start_with_admin()
         mesh.admin("namespace", "set", "default", "--eviction", "on")
         for minute in range(1, options.minutes + 1):
             errors = load_for_a_minute(draw)

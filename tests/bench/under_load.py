@@ -320,7 +320,7 @@ def main() -> int:
         tempfile.TemporaryDirectory() as folder,
         closing(LoadedMesh(os.path.abspath(options.binary), f"{folder}/mesh", NODES, "512MiB", 2)) as mesh,
     ):
-        mesh.start_finalized()
+        mesh.start_with_admin()
         mesh.admin("namespace", "set", "default", "--value-max", "8MiB")
         measures = {"burst": burst, "transactions": transactions, "overload": overload}
         results = [

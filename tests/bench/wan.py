@@ -239,7 +239,6 @@ class Region(Mesh):
         return [*self.network.inside(self.name), *self.prefix]
 
     def more_settings(self, number: int) -> str:
-        """The released version must know these settings, too."""
         listen = f"127.0.0.1:{REDIS_PORT + 10 * number}"
         return f'[resp]\nlisten = "{listen}"\ndatabases = {json.dumps(self.databases)}\n'
 
@@ -269,11 +268,6 @@ class Region(Mesh):
             output = (done.stdout + done.stderr).strip()
             raise Failed(f"{self.name}: `meshwork {' '.join(words)}` exited with {done.returncode}: {output}")
         return done.stdout
-
-    def found(self) -> None:
-        """Starts a new mesh with all features on."""
-        self.start()
-        self.command("upgrade", "finalize")
 
     def add_region(self, other: "Region") -> None:
         where = ["--seeds", ",".join(other.seeds()), "--ca", str(other.pki / "ca.pem"), "--cluster", other.cluster]

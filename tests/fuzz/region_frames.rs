@@ -6,10 +6,8 @@ use meshwork_core::{
     region::RegionId,
     time::Wall,
     value::{Body, Entry, Hlc, Version},
-    wire::region::{BatchItem, Beat, Confirmation, FetchedItem, ImportForm, ItemEncoding, Listed, RegionFrame},
+    wire::region::{BatchItem, Beat, Confirmation, FetchedItem, ImportForm, Listed, RegionFrame},
 };
-
-const ENCODINGS: [ItemEncoding; 2] = [ItemEncoding::List, ItemEncoding::Batch];
 
 fn list_of<'a, T: Listed<'a>>(items: &[T]) -> BytesMut {
     let mut list = BytesMut::new();
@@ -17,9 +15,9 @@ fn list_of<'a, T: Listed<'a>>(items: &[T]) -> BytesMut {
     list
 }
 
-fn batch_of(items: &[BatchItem<'_>], encoding: ItemEncoding) -> BytesMut {
+fn batch_of(items: &[BatchItem<'_>]) -> BytesMut {
     let mut batch = BytesMut::new();
-    items.iter().for_each(|item| encoding.push(item, &mut batch));
+    items.iter().for_each(|item| item.push_to(&mut batch));
     batch
 }
 
@@ -37,9 +35,9 @@ pub(crate) fn check(input: &[u8]) {
             let beats: Vec<_> = Beat::each(namespaces).collect();
             assert!(Beat::each(&list_of(&beats)).eq(beats));
         }
-        RegionFrame::Batch { items, encoding, .. } => {
-            let items: Vec<_> = encoding.each(items).collect();
-            assert_eq!(encoding.each(&batch_of(&items, encoding)).collect::<Vec<_>>(), items);
+        RegionFrame::Batch { items, .. } => {
+            let items: Vec<_> = BatchItem::each(items).collect();
+            assert_eq!(BatchItem::each(&batch_of(&items)).collect::<Vec<_>>(), items);
         }
         _ => {}
     }
@@ -64,20 +62,17 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         is_filling: false,
         settings: Some(Default::default()),
     }]);
-    let (region, encoding) = (RegionId(1), ItemEncoding::Batch);
-    let mut seeds = vec![
+    let (region, items) = (RegionId(1), &batch_of(&items));
+    let seeds = [
         list_of(&[Confirmation { hash: KeyHash(9), version, is_purged: false }]),
         list_of(&[FetchedItem { region, namespace, key: b"key", version, expires_at: None, since: wall }]),
         RegionFrame::Heartbeat { id, founded: hlc, namespaces }.encode(),
-        RegionFrame::HeartbeatAnswer { id, wall, is_outdated: false, namespaces, encoding, takes_fragments: true }
+        RegionFrame::HeartbeatAnswer { id, wall, is_outdated: false, namespaces }
             .encode(),
         RegionFrame::Fragment { id, total: 9, offset: 4, bytes: b"value" }.encode(),
         RegionFrame::Verdicts { id, wall, verdicts: &[1, 2], causes: &[0] }.encode(),
         RegionFrame::Pull(b"nested").encode(),
+        RegionFrame::Batch { id, founded: hlc, echo: wall, namespace, items, mark: hlc }.encode(),
     ];
-    seeds.extend(ENCODINGS.map(|encoding| {
-        let items = &batch_of(&items, encoding);
-        RegionFrame::Batch { id, founded: hlc, echo: wall, namespace, items, encoding, mark: Some(hlc) }.encode()
-    }));
     seeds.into_iter().map(Vec::from).collect()
 }

@@ -1,7 +1,7 @@
-//! Checks that a new public type of the library crates can grow without breaking programs.
+//! Checks that a public type of the library crates can grow without breaking programs.
 //!
 //! A type is public if programs can name it through `pub mod` and `pub use`, and no step is `#[doc(hidden)]`. It must
-//! be `#[non_exhaustive]`, have a private field, or be in the list of released types, whose shapes the compiler checks.
+//! be `#[non_exhaustive]`, have a private field, or be in `CLOSED`.
 
 use super::{
     Complaint, Source, complaint,
@@ -9,11 +9,12 @@ use super::{
     planted, rust,
     tokens::product_tokens,
 };
-use std::collections::BTreeSet;
 
 /// The crates that programs depend on, as folders of `src`.
 const LIBRARIES: [&str; 3] = ["client", "node", "transport"];
-const RELEASED_LIST: &str = "tests/e2e/client/released_types.rs";
+/// Types that programs build or match by their parts: values whose shape is complete, and settings with `..`.
+const CLOSED: &str = "ActorId BadName Caller Consistency Deadline HeldHint Hlc MemoryLimit Mode Namespace NamespaceId \
+    NoStreamId Node NodeId PemPair Quorum Raw Right Role StreamId TlsFiles TlsRefusal TraceContext Version Wall";
 
 /// An item with the visibility `pub`.
 struct Item<'a> {
@@ -69,11 +70,8 @@ pub(super) fn public_types(tree: &[Source]) -> Vec<Complaint> {
     for library in LIBRARIES {
         visit(&items, &[library], &mut named, &mut complaints);
     }
-    let list = tree.iter().find(|file| file.path == RELEASED_LIST).map_or("", |file| &file.text);
-    let listed: BTreeSet<&str> = list.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).collect();
-    let is_released =
-        |item: &Item| named.iter().any(|(path, other)| std::ptr::eq(*other, item) && listed.contains(path.as_str()));
-    for (path, item) in named.iter().filter(|(_, item)| item.is_exhaustive() && !is_released(item)) {
+    let is_closed = |item: &Item| CLOSED.split(' ').any(|name| name == item.name());
+    for (path, item) in named.iter().filter(|(_, item)| item.is_exhaustive() && !is_closed(item)) {
         let what = format!("`meshwork_{path}` could never grow: make it `#[non_exhaustive]`, or its fields private");
         complaints.push(complaint("public_types", item.file, what));
     }
@@ -156,22 +154,20 @@ fn a_new_type_that_cannot_grow_is_found() {
 }
 
 #[test]
-fn types_are_followed_through_modules_and_crates_unless_they_are_released() {
-    let count = |root: &str, list: &str| {
+fn types_are_followed_through_modules_and_crates() {
+    let count = |root: &str| {
         let files = [
             ("src/node/lib.rs", root),
             ("src/node/config/mod.rs", "pub use layers::Origin;"),
             ("src/node/config/layers.rs", "pub enum Origin { File }"),
             ("src/core/id.rs", "pub struct Id(pub u8);"),
             ("src/core/ring/mod.rs", "pub struct Id(u8);"),
-            (RELEASED_LIST, list),
         ];
         public_types(&files.into_iter().flat_map(|(path, text)| planted(path, text)).collect::<Vec<_>>()).len()
     };
-    assert_eq!(count("mod config;", ""), 0);
-    assert_eq!(count("#[doc(hidden)] pub mod config;", ""), 0);
-    assert_eq!(count("pub mod config;", ""), 1);
-    assert_eq!(count("pub mod config; pub use config::Origin as Source;", "enum node::config::Origin { File };"), 0);
-    assert_eq!(count("pub use meshwork_core::{id::Id as NodeId};", ""), 1);
-    assert_eq!(count("pub use meshwork_core::ring::Id;", ""), 0);
+    assert_eq!(count("mod config;"), 0);
+    assert_eq!(count("#[doc(hidden)] pub mod config;"), 0);
+    assert_eq!(count("pub mod config;"), 1);
+    assert_eq!(count("pub use meshwork_core::{id::Id as NodeId};"), 1);
+    assert_eq!(count("pub use meshwork_core::ring::Id;"), 0);
 }

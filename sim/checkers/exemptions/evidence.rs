@@ -103,9 +103,14 @@ impl<'a> Evidence<'a> {
         holders
     }
 
-    /// All conditions of `holders`.
+    /// Whether any machine has had many hints by `t`.
+    pub fn has_full_hints(&self, t: u64) -> bool {
+        self.spans.iter().any(|span| span.condition == Condition::HintsFull && span.from <= t)
+    }
+
+    /// The conditions of `holders`. Hints are no fault, and excuse nothing else.
     pub fn spans(&self, holders: &Holders) -> impl Iterator<Item = &Span> + Clone {
-        self.spans.iter().filter(move |span| holders.has(span.machine))
+        self.spans.iter().filter(move |span| holders.has(span.machine) && span.condition != Condition::HintsFull)
     }
 
     /// Whether one of `holders` has one of `conditions` during a period.

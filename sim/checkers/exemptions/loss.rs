@@ -31,7 +31,7 @@ impl<'e> LossExemptions<'e> {
         let losses: &[Condition] = match ack {
             Ack::Mem => &[MemoryLost, ValuesDamaged],
             Ack::Log => &[DiskLost, ValuesDamaged, PowerLost],
-            Ack::Fsync => &[DiskLost, ValuesDamaged],
+            _ => &[DiskLost, ValuesDamaged],
         };
         Self { evidence, losses }
     }

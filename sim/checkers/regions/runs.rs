@@ -11,7 +11,7 @@ use crate::time::Time;
 use meshwork_core::id::NamespaceId;
 use meshwork_core::value::merge_rules::additions;
 use meshwork_core::value::{Body, Hlc, Kind, Typed, Version};
-use meshwork_core::wire::region::RegionFrame;
+use meshwork_core::wire::region::{BatchItem, RegionFrame};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A run, by its namespace, key and first version, and the element that it adds to under the merge rules.
@@ -29,10 +29,10 @@ pub struct Runs {
 impl Runs {
     /// A shard sends a frame.
     pub fn on_frame(&mut self, at: Time, frame: &[u8]) -> Option<Finding> {
-        let Some(RegionFrame::Batch { namespace, items, encoding, .. }) = RegionFrame::decode(frame) else {
+        let Some(RegionFrame::Batch { namespace, items, .. }) = RegionFrame::decode(frame) else {
             return None;
         };
-        for item in encoding.each(items) {
+        for item in BatchItem::each(items) {
             let Body::Value(value) = item.entry.body else { continue };
             let runs: Vec<_> = match Typed::decode(value) {
                 Some(it) if it.kind() == Kind::Counter => {

@@ -66,8 +66,8 @@ fn index_of(id: RegionId) -> u8 {
 /// A frame for the log.
 fn describe(frame: &[u8]) -> String {
     match RegionFrame::decode(frame) {
-        Some(RegionFrame::Batch { id, items, encoding, .. }) => {
-            let items = encoding.each(items).map(|BatchItem { form, key, entry, is_lone }| {
+        Some(RegionFrame::Batch { id, items, .. }) => {
+            let items = BatchItem::each(items).map(|BatchItem { form, key, entry, is_lone }| {
                 let what = if entry.body == Body::Tombstone { "Tombstone".to_owned() } else { format!("{form:?}") };
                 format!("{what} {} {}{}", key.escape_ascii(), entry.version, if is_lone { " lone" } else { "" })
             });

@@ -26,7 +26,7 @@ use meshwork_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A new mesh has this long to boot, and to turn its features on.
+/// A new mesh has this long to boot.
 const BOOT: Time = 15_000 * MS;
 /// The time between two looks at the status of the links.
 const POLL: Time = 2_000 * MS;
@@ -95,7 +95,7 @@ impl Cluster<'_> {
         let link = Space::ALL[1..].iter().map(|space| {
             let before = self.namespace(*space as usize);
             let send = if *space == Space::Pages { settings.pages_send } else { SendMode::Values };
-            let after = before.clone().with_regions(others()).with_send(send);
+            let after = meshwork_core::namespace::Namespace { send, ..before.clone().with_regions(others()) };
             ClientControl::NamespaceChange { before: Box::new(before), after: Box::new(after) }
         });
         let requests: Vec<ClientControl> = add.chain(link).collect();
@@ -125,7 +125,6 @@ impl World<'_> {
         mesh.at = now - BOOT;
         mesh.boot();
         mesh.run_until(mesh.at.max(now - 2_000 * MS));
-        mesh.finalize();
         let is_late = mesh.at > now;
         known.mesh = Some(mesh);
         let links_now = known.is_rebuilt || self.settings.prelude.is_none();

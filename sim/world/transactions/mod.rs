@@ -20,7 +20,7 @@ use crate::time::{MS, Time};
 use crate::world::{Cluster, Event, sessions};
 use host::{Mailbox, SimHost};
 use meshwork_core::transaction::Key;
-use meshwork_core::{features::Feature, transaction::Limits};
+use meshwork_core::transaction::Limits;
 use programs::{Program, Run};
 use std::{
     cell::RefCell,
@@ -134,15 +134,10 @@ impl Cluster<'_> {
         let sender = stream.pick(&senders);
         let (host, id) = self.new_host(sender, program.class());
         let running = &self.processes[sender as usize];
-        let has_long_effects = running.view.is_on(Feature::LongEffects);
         let limits = match self.plan.config.has_tiny_transactions && !number.is_multiple_of(4) {
-            true => Limits {
-                has_long_effects,
-                part_names: 0,
-                locked_keys: number as usize % 2,
-                placeholder_from: 0,
-                ..Limits::default()
-            },
+            true => {
+                Limits { part_names: 0, locked_keys: number as usize % 2, placeholder_from: 0, ..Limits::default() }
+            }
             false => Limits::default(),
         };
         let (keys, process) = (Rc::clone(&self.transactions.keys), running.actor.0);

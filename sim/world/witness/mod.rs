@@ -26,6 +26,8 @@ type Key = (NamespaceId, KeyHash);
 
 /// A shard that uses less than this part of its memory is not full, whatever it counts. No value needs the rest.
 const FULL_FROM_PART: u64 = 4;
+/// Hints may take a twentieth of the memory. This is half of that.
+const HINTS_FULL_FROM_PART: u64 = 40;
 
 /// The state behind the facts.
 #[derive(Debug, Default)]
@@ -42,6 +44,7 @@ pub(crate) struct Witness {
     filled: BTreeSet<Site>,
     /// Those of them that have rejected a write.
     full: BTreeSet<Site>,
+    hints_full: BTreeSet<Site>,
 }
 
 impl Cluster<'_> {
@@ -173,7 +176,11 @@ impl Cluster<'_> {
     /// A call of a shard has ended.
     pub(super) fn witness_memory(&mut self, site: Site, stats: &ShardStats) {
         let machine = self.processes[site.process as usize].machine;
-        let is_in_use = stats.memory_bytes >= self.machines[usize::from(machine)].memory / FULL_FROM_PART;
+        let memory = self.machines[usize::from(machine)].memory;
+        if stats.hint_bytes >= memory / HINTS_FULL_FROM_PART && self.witness.hints_full.insert(site) {
+            self.record(Fact::began(Condition::HintsFull, machine));
+        }
+        let is_in_use = stats.memory_bytes >= memory / FULL_FROM_PART;
         if is_in_use && stats.out_of_memory + stats.evictions > 0 {
             self.witness.filled.insert(site);
             if stats.out_of_memory > 0 && self.witness.full.insert(site) {

@@ -9,7 +9,7 @@ use crate::manage::certificates::CertificateList;
 use crate::manage::mesh_settings::{self, Survey};
 use crate::manage::{namespaces, tokens::TokenList};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
-use meshwork_core::mesh_settings::{Certificate, MeshSettings, Revocation, SettingsChange, TokenId, usual_namespace};
+use meshwork_core::mesh_settings::{Certificate, Revocation, SettingsChange, TokenId, usual_namespace};
 use meshwork_core::time::Wall;
 
 fn hex(token: &TokenId) -> String {
@@ -40,11 +40,11 @@ pub fn databases_in(survey: &Survey) -> Vec<String> {
 /// # Errors
 /// No node with a layout answered.
 pub async fn databases(mesh: &Mesh) -> Result<Vec<String>, Error> {
-    Ok(match mesh_settings::read(mesh).await? {
-        Some(report) if report.is_starting => databases_in(&Survey::take(mesh).await?),
-        Some(report) => report.settings.databases(&report.configured_databases),
-        None => MeshSettings::default().databases(&[]),
-    })
+    let report = mesh_settings::read(mesh).await?;
+    if report.is_starting {
+        return Ok(databases_in(&Survey::take(mesh).await?));
+    }
+    Ok(report.settings.databases(&report.configured_databases))
 }
 
 /// The database that `name` suggests, with its real namespace, if no Redis client can select `name`.
@@ -60,7 +60,7 @@ pub fn mistaken_database<'a>(databases: &'a [String], name: &str) -> Option<(u32
 /// # Errors
 /// No node answered, or the caller is no administrator.
 pub async fn survey(mesh: &Mesh) -> Result<TokenList, Error> {
-    if mesh_settings::read(mesh).await?.is_some_and(|report| !report.has_tokens) {
+    if !mesh_settings::read(mesh).await?.has_tokens {
         return Err(Error::Refused {
             what: "only an administrator may back up or restore a whole mesh".to_owned(),
             next: "use an administrator's certificate (`meshwork cert admin NAME`), or name one namespace".to_owned(),
@@ -166,6 +166,7 @@ pub async fn certificate_change(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use meshwork_core::mesh_settings::MeshSettings;
 
     #[test]
     fn a_name_is_mistaken_only_if_its_database_is_elsewhere_and_no_other_has_it() {

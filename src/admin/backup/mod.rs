@@ -4,7 +4,7 @@
 //! not be included. Restoring is part of the command line.
 //!
 //! A key that was listed and then reads as missing is left out only if a second listing lacks it too. A node may miss
-//! a key that another owner has, and nodes of 0.1.2 miss a cold value that they do not load in time.
+//! a key that another owner has.
 //!
 //! Small values come with the listing of their keys. The others are read in batches. The replies of both queue up on a
 //! slow link, so the first page and batch are small, and their sizes then adapt to the speed of the links.

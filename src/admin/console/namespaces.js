@@ -1,7 +1,7 @@
 // Namespaces: their settings, new ones, emptying and deleting them.
 
 import { act, change, dialog, locked } from "./change.js";
-import { h, panel, prose, show, table } from "./page.js";
+import { h, panel, show, table } from "./page.js";
 import { bytes, list, some, span } from "./words.js";
 
 export const title = "Namespaces";
@@ -26,7 +26,7 @@ function limits(it) {
   ].filter(Boolean);
 }
 
-function row(context, it, mesh) {
+function row(context, it) {
   const path = `v1/ns/${encodeURIComponent(it.name)}`;
   const ttl = it.ttl_default === null || it.ttl_default === undefined ? "never" : `after ${span(it.ttl_default / 1000)}`;
   return h("tr", { class: "card", "data-of": it.name },
@@ -38,7 +38,7 @@ function row(context, it, mesh) {
     h("td", { class: "wide" }, ACK[it.ack] ?? it.ack),
     h("td", { class: "number wide" }, bytes(it.value_max)),
     h("td", {}, h("div", { class: "buttons" },
-      h("button", { type: "button", "aria-label": `Change ${it.name}`, disabled: !context.may("operate"), onclick: () => settings(it, path, mesh) }, "Change"),
+      h("button", { type: "button", "aria-label": `Change ${it.name}`, disabled: !context.may("operate"), onclick: () => settings(it, path) }, "Change"),
       act({ may: (right) => context.may(right) || context.may("data") }, "Flush", () => ({ title: `Delete all entries of ${it.name}?`, button: "Delete entries", path: `${path}/flush`, name: it.name }), "", it.name),
       it.name !== "default" && act(context, "Delete", () => ({ title: `Delete ${it.name}?`, button: "Delete", method: "DELETE", path, name: it.name }), "danger", it.name))));
 }
@@ -86,16 +86,8 @@ function entered(form) {
   };
 }
 
-/** What to do before a namespace may have limits of its own; `false`: nothing. */
-function before({ upgrade }) {
-  const off = upgrade?.off.find(({ name }) => name === "namespace-limits");
-  const first = off?.missing.length > 0 ? `Upgrade ${list(off.missing)}, then run` : "Run";
-  return off && h("p", { class: "note small" },
-    prose(`${first} \`meshwork upgrade finalize\` before you limit memory, readers or writers. After that no node can go back to an older version.`));
-}
-
 /** Asks for the settings that may change, then for the change. If that is refused, all that was entered is still there. */
-async function settings(it, path, mesh) {
+async function settings(it, path) {
   // A field cannot hold every setting exactly, so an edit is a difference from the untouched form.
   const untouched = entered(h("form", {}, fields(it)));
   for (let wanted = it; ;) {
@@ -104,7 +96,7 @@ async function settings(it, path, mesh) {
         event.preventDefault();
         close(entered(event.target));
       };
-      return h("form", { onsubmit: submit }, h("h2", { id: "dialog-title" }, `Settings of ${it.name}`), fields(wanted), before(mesh),
+      return h("form", { onsubmit: submit }, h("h2", { id: "dialog-title" }, `Settings of ${it.name}`), fields(wanted),
         h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => close() }, "Cancel"), h("button", { class: "main" }, "Next")));
     });
     if (!given) return;
@@ -120,7 +112,7 @@ async function settings(it, path, mesh) {
 const COPIES_MAX = 8;
 const NEW = { n: 3, r: 2, w: 2, mode: "sloppy", eviction: "volatile", readers: [], writers: [] };
 
-function form(note) {
+function form() {
   const create = async (event) => {
     event.preventDefault();
     const place = event.target;
@@ -136,7 +128,6 @@ function form(note) {
       h("label", { class: "broad" }, "Name", h("input", { name: "name", required: true, maxlength: 128, autocomplete: "off", autocapitalize: "none", spellcheck: "false" })),
       choice("ack", "A write is confirmed when it is", ACK, "mem"),
       number("n", "Copies of each key", NEW.n, COPIES_MAX)),
-    note,
     h("div", { class: "buttons" }, h("button", { class: "main" }, "Create")));
 }
 
@@ -144,12 +135,12 @@ function form(note) {
 const FEW = 10;
 
 export function view(context) {
-  const [total, all, note] = [h("p", { class: "muted", role: "status" }), h("div", {}), h("div", {})];
+  const [total, all] = [h("p", { class: "muted", role: "status" }), h("div", {})];
   const columns = [["Namespace"], ["Copies and votes"], ["Entries expire", "mid"], ["Memory full", "wide"], ["Writes confirmed", "wide"], ["Longest value", "number wide"], [""]];
   let last = null;
   const wanted = h("input", { type: "search", name: "find", "aria-label": "Find namespaces by name", placeholder: "Find by name", autocomplete: "off",
     autocapitalize: "none", spellcheck: "false", hidden: true, oninput: () => last && update(last) });
-  const creation = locked(context) || panel("New namespace", null, form(note));
+  const creation = locked(context) || panel("New namespace", null, form());
   // The form is below the list, which may be long.
   const field = creation.querySelector("input[name=name]");
   const jump = field && h("button", { type: "button", onclick: () => field.focus() }, "New namespace");
@@ -160,9 +151,8 @@ export function view(context) {
     wanted.hidden = known.length <= FEW && !wanted.value;
     const found = known.filter((it) => it.name.toLowerCase().includes(wanted.value.trim().toLowerCase()));
     show(total, `${found.length < known.length ? `${found.length} of ` : ""}${some(known.length, "namespace")}`);
-    show(all, h("section", { class: "panel" }, found.length > 0 ? table("Namespaces", columns, found.map((it) => row(context, it, mesh)))
+    show(all, h("section", { class: "panel" }, found.length > 0 ? table("Namespaces", columns, found.map((it) => row(context, it)))
       : h("p", { class: "empty" }, "No namespace has this in its name.")));
-    show(note, before(mesh));
   }
   const element = h("div", { class: "view" }, h("div", { class: "head" }, h("h1", {}, title), total, wanted, jump), all, creation);
   return { element, update };

@@ -99,7 +99,7 @@ pub(super) async fn skip_dead(State(api): State<Api>, uri: Uri) -> ChangeRespons
 
 pub(super) async fn finalize(State(api): State<Api>, uri: Uri) -> ChangeResponse {
     let status = rpc::status(&api.mesh()?).await?;
-    apply(&api, &uri, Upgrade::of(&status).ok_or(Error::UnexpectedReply)?.finalize()?).await
+    apply(&api, &uri, Upgrade::of(&status).finalize()?).await
 }
 
 const FORM: &str =
@@ -122,13 +122,13 @@ fn new_namespace(name: &str, body: &[u8]) -> Result<(Namespace, bool), Problem> 
         return Err(invalid(format!("the settings name another namespace than {name:?}")));
     }
     let says_copies = ["n", "r", "w"].iter().any(|setting| fields.contains_key(*setting));
-    let namespace = namespaces::from_object(fields.into()).map_err(invalid)?;
-    if let Some((unknown, _)) = namespace.unknown_settings().next() {
+    let namespace = serde_json::from_value::<Namespace>(fields.into()).map_err(|error| invalid(error.to_string()))?;
+    if let Some(unknown) = namespace.unknown.keys().next() {
         return Err(invalid(format!("there is no setting {unknown:?}")));
     }
     // The node checks the settings against the cluster's own N.
     namespace.check(u8::MAX).map_err(|error| invalid(error.to_string()))?;
-    Ok((namespace.normalized(), says_copies))
+    Ok((namespace, says_copies))
 }
 
 pub(super) fn whole(body: Result<Bytes, BytesRejection>) -> Result<Bytes, Problem> {

@@ -256,28 +256,27 @@ impl EventLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meshwork_client::NodeId;
-    use meshwork_core::{ring::LayoutName, stats::ShardStats, time::Wall, value::Hlc};
-    use serde_json::{Value, json};
+    use crate::testing::{self, with};
+    use meshwork_client::MemberStatus;
+
+    use meshwork_core::{ring::LayoutName, time::Wall, value::Hlc};
 
     fn at(seconds: u64) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(seconds)
     }
 
-    fn member(node: u128, name: &str, role: &str, health: &str, started: u64) -> Value {
-        json!({
-            "node": NodeId(node), "name": name, "zone": "z", "weight": 100, "address": "127.0.0.1:1", "shards": 1, "role": role,
-            "health": health, "replica": "", "partitions": 8, "clock_offset_ms": null, "incarnation": Hlc::at(Wall(started)),
+    fn member(node: u128, name: &str, role: &str, health: &str, started: u64) -> MemberStatus {
+        with(testing::member("node", node), |it| {
+            (it.name, it.role, it.health) = (name.to_owned(), role.to_owned(), health.to_owned());
+            (it.replica, it.incarnation) = (String::new(), Hlc::at(Wall(started)));
         })
     }
 
-    fn status(members: &[Value], epoch: u64, transition: &str) -> NodeStatus {
-        let fields = json!({
-            "schema_version": 1, "node": NodeId(1), "name": "a", "cluster": "c", "state": "ready", "ready": true,
-            "layout": LayoutName { epoch, hash: 1 }, "layout_agreed": true, "transition": transition, "members": members,
-            "fenced": null, "stats": ShardStats::default(),
-        });
-        serde_json::from_value(fields).unwrap()
+    fn status(members: &[MemberStatus], epoch: u64, transition: &str) -> NodeStatus {
+        with(testing::status("node", 1), |it| {
+            (it.name, it.members, it.transition) = ("a".to_owned(), members.to_vec(), transition.to_owned());
+            it.layout = Some(LayoutName { epoch, hash: 1 });
+        })
     }
 
     fn kinds(chronicle: &EventLog) -> Vec<&str> {
@@ -324,7 +323,7 @@ mod tests {
             [(10, 500, "alive"), (25, 5_000, "down"), (31, 11_000, "down"), (50, 30_000, "down"), (60, 200, "down")]
         {
             let link = RegionStatus { name: "us".to_owned(), silent_ms, round_trip_ms: 80, ..RegionStatus::default() };
-            chronicle.note(&NodeStatus { regions: vec![link], ..status(&[a.clone(), b(health)], 1, "") }, at(time));
+            chronicle.note(&with(status(&[a.clone(), b(health)], 1, ""), |it| it.regions = vec![link]), at(time));
         }
         assert_eq!(kinds(&chronicle), ["started", "region_cut_off", "node_down", "region_restored"]);
         assert_eq!(chronicle.events().iter().map(|event| event.at).collect::<Vec<_>>(), [60.0, 25.0, 20.0, 10.0]);

@@ -37,7 +37,7 @@ struct NodeSample {
 
 impl NodeSample {
     fn of(status: &NodeStatus, at: SystemTime) -> Self {
-        let figures = status.namespaces.iter().flatten();
+        let figures = status.namespaces.iter();
         let namespaces = figures.map(|it| (it.name.clone(), Sample::of_namespace(it, status, at))).collect();
         Self { all: Sample::of(status, at), namespaces }
     }
@@ -216,9 +216,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meshwork_client::NodeId;
     use meshwork_core::{stats::ShardStats, wire::control::NamespaceFigures};
-    use serde_json::json;
 
     fn at(seconds: u64) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(seconds)
@@ -228,12 +226,10 @@ mod tests {
     fn status(name: &str, gets: u64, hits: u64) -> NodeStatus {
         let misses = gets - hits;
         let users = NamespaceFigures { name: "users".to_owned(), requests: gets, hits, misses, ..Default::default() };
-        let fields = json!({
-            "schema_version": 1, "node": NodeId(1), "name": name, "cluster": "c", "state": "ready", "ready": true, "layout": null,
-            "layout_agreed": true, "members": [], "fenced": null, "stats": ShardStats { gets, hits, misses, ..ShardStats::default() },
-            "namespaces": [users],
-        });
-        serde_json::from_value(fields).unwrap()
+        crate::testing::with(crate::testing::status("mesh", 1), |status| {
+            (status.name, status.namespaces) = (name.to_owned(), vec![users]);
+            status.stats = ShardStats { gets, hits, misses, ..ShardStats::default() };
+        })
     }
 
     fn figures(series: &Series) -> Vec<(f64, f64, Option<f64>)> {

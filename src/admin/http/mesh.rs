@@ -13,7 +13,7 @@ use crate::monitor::network::{self, Network};
 use crate::monitor::ring::{self, Ring};
 use crate::monitor::rollout::Rollout;
 use crate::monitor::{hot_and_slow, node_stats, predictions, rates};
-use crate::{Error, members, rpc};
+use crate::{members, rpc};
 use axum::{
     Extension, Json,
     extract::State,
@@ -127,7 +127,7 @@ pub(super) async fn rollout(State(api): State<Api>) -> Result<Json<Rollout>, Pro
 
 pub(super) async fn upgrade(State(api): State<Api>) -> Result<Json<Upgrade>, Problem> {
     let status = rpc::status(&api.mesh()?).await?;
-    Ok(Json(Upgrade::of(&status).ok_or(Error::UnexpectedReply)?))
+    Ok(Json(Upgrade::of(&status)))
 }
 
 pub(super) async fn hints(State(api): State<Api>) -> Result<Json<Hints>, Problem> {

@@ -1,7 +1,7 @@
 //! The pages of a large collection, and the cursors that lead from one to the next.
 //!
-//! A cursor names the start of its page and the snapshot of the first page, so that any node can continue. An older
-//! node takes the whole cursor for the start. The cursor therefore sorts just below that start.
+//! A cursor names the start of its page and the snapshot of the first page, so that any node can continue. Nodes of
+//! 0.1.4 share the form, in which a cursor sorts just below its start.
 
 use crate::value_json::{self, ValueJson};
 use meshwork_client::{Error, Namespace, Snapshot};

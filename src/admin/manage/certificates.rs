@@ -38,7 +38,7 @@ pub fn latest_time(mesh: &Mesh) -> Wall {
 }
 
 fn is_feature_on(status: &NodeStatus) -> bool {
-    status.upgrade.as_ref().is_some_and(|upgrade| upgrade.on.iter().any(|name| name == Feature::Revocations.name()))
+    status.upgrade.on.iter().any(|name| name == Feature::Revocations.name())
 }
 
 /// The nodes that were not removed, with their names.
@@ -225,5 +225,5 @@ impl Removal {
 
 /// The settings at any node; `None` while the feature is off.
 async fn report(mesh: &Mesh, status: &NodeStatus) -> Result<Option<SettingsReport>, Error> {
-    if is_feature_on(status) { mesh_settings::read(mesh).await } else { Ok(None) }
+    if is_feature_on(status) { mesh_settings::read(mesh).await.map(Some) } else { Ok(None) }
 }

@@ -299,52 +299,14 @@ pub fn skip_dead(accept_data_loss: bool) -> Result<Prepared, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meshwork_core::{stats::ShardStats, value::Hlc};
+    use crate::testing::{self, with};
 
     fn member(node: u128, health: &str) -> MemberStatus {
-        MemberStatus {
-            node: NodeId(node),
-            name: format!("node-{node}"),
-            zone: "a".to_owned(),
-            weight: 100,
-            address: "127.0.0.1:1".parse().unwrap(),
-            shards: 1,
-            role: "member".to_owned(),
-            health: health.to_owned(),
-            replica: "ready".to_owned(),
-            partitions: 8,
-            clock_offset_ms: None,
-            incarnation: Hlc(1),
-            drained: false,
-            version: String::new(),
-            clock_wrong_by_ms: None,
-        }
+        with(testing::member("node", node), |it| it.health = health.to_owned())
     }
 
     fn mesh() -> NodeStatus {
-        NodeStatus {
-            schema_version: 1,
-            node: NodeId(1),
-            name: "node-1".to_owned(),
-            cluster: "c".to_owned(),
-            state: "ready".to_owned(),
-            ready: true,
-            layout: None,
-            layout_agreed: true,
-            transition: String::new(),
-            partitions_at_risk: 0,
-            members: vec![member(1, "alive"), member(2, "alive"), member(3, "down")],
-            fenced: None,
-            stats: ShardStats::default(),
-            disk: None,
-            certificate_expires: None,
-            upgrade: None,
-            durations: None,
-            hints_for: None,
-            namespaces: None,
-            round_trips: None,
-            regions: Vec::new(),
-        }
+        with(testing::status("node", 1), |it| it.members[2] = member(3, "down"))
     }
 
     #[test]
@@ -360,7 +322,7 @@ mod tests {
     #[test]
     fn of_two_nodes_with_one_name_the_dead_one_is_removed() {
         let mut status = mesh();
-        status.members.push(MemberStatus { name: "node-3".to_owned(), ..member(4, "alive") });
+        status.members.push(with(member(4, "alive"), |it| it.name = "node-3".to_owned()));
         let prepared = judge(&status, "node-3", ChangeRequest::Remove { force: false }).unwrap();
         assert_eq!(prepared.change, Some(LayoutChange::Remove(NodeId(3))));
         assert!(judge(&status, "node-3", ChangeRequest::Drain).unwrap_err().what().contains("2 nodes are called"));

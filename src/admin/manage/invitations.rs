@@ -10,7 +10,6 @@ use crate::{Error, rpc};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
 use meshwork_core::{
-    features::Feature,
     namespace::Namespace,
     region::{REGIONS_MAX, Region},
 };
@@ -45,7 +44,7 @@ pub struct OwnMesh<'a> {
 
 impl OwnMesh<'_> {
     /// The administrator, and this mesh as the region `name`. That defaults to the cluster name.
-    async fn describe(self, name: Option<&str>, needs: Feature) -> Result<(Identity, Region), Error> {
+    async fn describe(self, name: Option<&str>) -> Result<(Identity, Region), Error> {
         let unusable = |what: String| invalid(what, "check --ca, --cert and --key");
         let identity = Identity::load(self.files).map_err(|error| unusable(error.to_string()))?;
         if identity.own().role == Role::Client {
@@ -53,10 +52,6 @@ impl OwnMesh<'_> {
             return Err(refused("linking a region needs a certificate of the role admin", next));
         }
         let mut status = rpc::status(self.mesh).await?;
-        if !status.upgrade.is_some_and(|upgrade| upgrade.on.iter().any(|on| on == needs.name())) {
-            let what = format!("this mesh does not use the feature {} yet, which invitations need", needs.name());
-            return Err(refused(what, "run `meshwork upgrade finalize` once all nodes have this version"));
-        }
         let mut seeds = self.advertise.to_vec();
         if seeds.is_empty() {
             status.members.retain(|member| member.role == "member");
@@ -105,8 +100,7 @@ pub async fn invite(
         let next = "link further ones with `meshwork namespace set NAME --regions`";
         return Err(invalid(format!("an invitation names 1 to {NAMESPACES_MAX} namespaces"), next));
     }
-    // All nodes that know the merge rules also answer invitations.
-    let (identity, inviter) = own.describe(own_name, Feature::MergeRules).await?;
+    let (identity, inviter) = own.describe(own_name).await?;
     let (linked, existing) = (regions::all(own.mesh).await?, namespaces::all(own.mesh).await?);
     if linked.iter().any(|region| region.name == name) {
         let next = "link more namespaces with `meshwork namespace set NAME --regions`; if the region was rebuilt, run \
@@ -176,7 +170,7 @@ pub async fn accept(
     let Region { cluster, seeds, ca, .. } = &terms.inviter;
     check_name(name)?;
     let inviter = regions::describe(name, Some(cluster), seeds, "the invitation".as_ref(), ca.as_bytes())?;
-    let (identity, region) = own.describe(Some(&terms.invited), Feature::Regions).await?;
+    let (identity, region) = own.describe(Some(&terms.invited)).await?;
     let (linked, existing) = (regions::all(mesh).await?, namespaces::all(mesh).await?);
     let is_known = check_inviter(&inviter, &region, &linked)?;
     if !is_known {
@@ -194,7 +188,7 @@ pub async fn accept(
     let wanted = plan_namespaces(mesh, name, &existing, &grant, replace_local, &mut changed).await?;
     let before = |namespace: &Namespace| existing.iter().find(|known| known.name == namespace.name);
     for (namespace, before) in wanted.iter().filter_map(|it| Some((it, before(it)?))).filter(|_| !replace_local) {
-        let kept: Vec<_> = before.regions().into_iter().filter(|region| region != name).collect();
+        let kept: Vec<_> = before.regions.iter().filter(|region| *region != name).cloned().collect();
         let relinked = relink::relinked(mesh, &kept, namespace).await?;
         let is_relink = !relinked.is_empty();
         let page = |from| dial.sketches(address, &namespace.name, from);
@@ -247,7 +241,7 @@ fn check_new_region(name: &str, linked: &[Region], existing: &[Namespace], liste
     if linked.len() >= REGIONS_MAX {
         return Err(refused(format!("a mesh links at most {REGIONS_MAX} regions"), "remove one first"));
     }
-    match existing.iter().find(|it| it.regions().iter().any(|region| region == name) && !listed.contains(&it.name)) {
+    match existing.iter().find(|it| it.regions.iter().any(|region| region == name) && !listed.contains(&it.name)) {
         None => Ok(()),
         Some(Namespace { name: unlisted, .. }) => Err(refused(
             format!("{unlisted} still names the removed region {name}, and the invitation does not list it"),
@@ -315,7 +309,7 @@ async fn plan_namespaces(
         changed.warnings.extend(differing.map(|(setting, values)| {
             format!("{name} has another {setting} in {region}. To match it, change {setting} here {values}.")
         }));
-        let kept = ours.regions();
+        let kept = ours.regions.clone();
         let after = ours.with_regions(kept.iter().cloned().chain([region.to_owned()]));
         let next = "see `meshwork namespace list`";
         after.check(u8::MAX).map_err(|error| refused(format!("cannot link {name}: {error}"), next))?;
@@ -368,7 +362,7 @@ async fn link(mesh: &Mesh, namespace: &Namespace, exists: bool) -> Result<(), Er
     if !exists {
         return namespaces::create(mesh, namespace).await.map(drop);
     }
-    let wanted = Map::from_iter([("regions".to_owned(), json!(namespace.regions()))]);
+    let wanted = Map::from_iter([("regions".to_owned(), json!(namespace.regions))]);
     settings::prepare(mesh, &namespace.name, wanted).await?.apply(mesh, false).await.map(drop)
 }
 

@@ -3,29 +3,24 @@
 use super::namespaces;
 use crate::{Error, rpc};
 use futures_util::future::join_all;
-use meshwork_client::{ErrorKind, MemberStatus, Mesh, NodeStatus};
+use meshwork_client::{ErrorKind, MemberStatus, Mesh};
 use meshwork_core::{
     limits::VALUE_BYTES_DEFAULT,
     mesh_settings::{MeshSettings, SettingsChange},
-    wire::control::{SettingsReport, SettingsRequest},
+    wire::control::{ClientControl, SettingsReport},
 };
 use std::time::{Duration, Instant};
 
 /// How long a change may take to reach the disks of all nodes.
 const STORED_WITHIN: Duration = Duration::from_secs(15);
-const FEATURES_WITHIN: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// The report of any node; `None` if its version has no mesh settings.
+/// The report of any node.
 ///
 /// # Errors
 /// No node answered.
-pub async fn read(mesh: &Mesh) -> Result<Option<SettingsReport>, Error> {
-    match mesh.settings_request(None, SettingsRequest::SettingsRead).await {
-        Ok(report) => Ok(Some(report)),
-        Err(error) if *error.kind() == ErrorKind::Unsupported => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+pub async fn read(mesh: &Mesh) -> Result<SettingsReport, Error> {
+    Ok(mesh.settings_request(None, ClientControl::SettingsRead).await?)
 }
 
 /// The `value_max` with which to create `name`, if the request names none. A Rust program may have created it before,
@@ -37,7 +32,7 @@ pub async fn default_value_max(mesh: &Mesh, name: &str) -> Result<u32, Error> {
     if namespaces::all(mesh).await?.iter().any(|known| known.name == name && known.value_max == VALUE_BYTES_DEFAULT) {
         return Ok(VALUE_BYTES_DEFAULT);
     }
-    Ok(read(mesh).await?.map(|report| report.settings).unwrap_or_default().default_value_max())
+    Ok(read(mesh).await?.settings.default_value_max())
 }
 
 /// The reports of all nodes.
@@ -51,21 +46,8 @@ pub struct Survey {
     pub settings: MeshSettings,
 }
 
-/// A node's status. A mesh of `init` turns on its features a moment after its last join, so this waits for that.
-async fn status_after_founding(mesh: &Mesh) -> Result<NodeStatus, Error> {
-    let begun = Instant::now();
-    loop {
-        let status = rpc::status(mesh).await?;
-        let has_features = status.upgrade.as_ref().is_none_or(|upgrade| !upgrade.on.is_empty());
-        if has_features || begun.elapsed() >= FEATURES_WITHIN {
-            return Ok(status);
-        }
-        tokio::time::sleep(ASK_EVERY).await;
-    }
-}
-
 async fn ask(mesh: &Mesh, member: &MemberStatus) -> Result<SettingsReport, ErrorKind> {
-    match mesh.settings_request(Some(member.address), SettingsRequest::SettingsRead).await {
+    match mesh.settings_request(Some(member.address), ClientControl::SettingsRead).await {
         Ok(report) if report.node == member.node => Ok(report),
         Ok(_) => Err(ErrorKind::Connect),
         Err(error) => Err(error.kind().clone()),
@@ -76,9 +58,9 @@ impl Survey {
     /// Asks every node.
     ///
     /// # Errors
-    /// No node with a layout answered, or one runs a version without mesh settings.
+    /// No node with a layout answered.
     pub async fn take(mesh: &Mesh) -> Result<Self, Error> {
-        let mut members = status_after_founding(mesh).await?.members;
+        let mut members = rpc::status(mesh).await?.members;
         members.retain(|member| member.role != "removed");
         let answers = join_all(members.iter().map(|member| ask(mesh, member))).await;
         let mut survey = Self { present: Vec::new(), absent: Vec::new(), settings: MeshSettings::default() };
@@ -87,11 +69,6 @@ impl Survey {
                 Ok(report) => {
                     survey.settings.join(&report.settings);
                     survey.present.push((member, report));
-                }
-                Err(ErrorKind::Unsupported) => {
-                    let what = format!("{} runs a version without this command", member.name);
-                    let next = "upgrade all nodes, and run `meshwork upgrade finalize`".to_owned();
-                    return Err(Error::Refused { what, next });
                 }
                 Err(_) => survey.absent.push(member),
             }
@@ -132,7 +109,7 @@ impl Survey {
     /// # Errors
     /// The node refused the change. After `Error::Unfinished`, the change was made and continues to spread.
     pub async fn apply(&self, mesh: &Mesh, change: SettingsChange) -> Result<(), Error> {
-        let request = SettingsRequest::SettingsChange(change);
+        let request = ClientControl::SettingsChange(change);
         let changed = mesh.settings_request(Some(self.coordinator()?.address), request).await?.settings;
         self.wait_until_stored(mesh, |settings| settings.includes(&changed)).await
     }

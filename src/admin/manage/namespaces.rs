@@ -55,29 +55,20 @@ pub fn missing(name: &str) -> Error {
 /// The settings of a namespace as JSON, including the defaults that the wire format omits.
 #[must_use]
 pub fn object(namespace: &Namespace) -> Value {
-    // The wire format spells `volatile` as two settings, so that older nodes can read it.
-    let mut fields = json!(namespace.clone().with_eviction_name("on").expect("it is a policy"));
-    fields["eviction"] = namespace.eviction_name().into();
-    fields["merge"] = namespace.merge().name().into();
+    // The wire format spells `volatile` as two settings.
+    let mut fields = json!(Namespace { eviction: Default::default(), ..namespace.clone() });
+    fields["eviction"] = namespace.eviction.name().into();
+    fields["merge"] = namespace.merge.name().into();
     fields["ack"] = namespace.ack.name().into();
     fields["memory_max"] = json!(namespace.memory_max);
-    fields["hit_target"] = json!(namespace.hit_target());
-    fields["reads"] = namespace.reads().name().into();
-    fields["trim_acked"] = namespace.trim_acked().into();
-    fields["regions"] = json!(namespace.regions());
-    fields["send"] = namespace.send().name().into();
+    fields["hit_target"] = json!(namespace.hit_target);
+    fields["reads"] = namespace.reads.name().into();
+    fields["trim_acked"] = namespace.trim_acked.into();
+    fields["regions"] = json!(namespace.regions);
+    fields["send"] = namespace.send.name().into();
     fields["readers"] = json!(namespace.readers);
     fields["writers"] = json!(namespace.writers);
     fields
-}
-
-/// The settings that `object` has written, with defaults for missing ones. The error says which value is wrong.
-pub(crate) fn from_object(mut fields: Value) -> Result<Namespace, String> {
-    let eviction = fields.as_object_mut().and_then(|fields| fields.remove("eviction"));
-    let namespace = serde_json::from_value::<Namespace>(fields).map_err(|error| error.to_string())?;
-    let Some(eviction) = eviction else { return Ok(namespace) };
-    let name = eviction.as_str().map_or_else(|| eviction.to_string(), str::to_owned);
-    namespace.with_eviction_name(&name).map_err(|error| error.to_string())
 }
 
 /// How to empty a namespace.
@@ -103,7 +94,7 @@ impl Emptying {
 /// # Errors
 /// No node answered, there is no such namespace, or it cannot be deleted.
 pub async fn effect_of_emptying(mesh: &Mesh, name: &str, how: Emptying) -> Result<String, Error> {
-    let regions = one(mesh, name).await?.regions().join(", ");
+    let regions = one(mesh, name).await?.regions.join(", ");
     match how {
         Emptying::Flush if !regions.is_empty() => {
             Ok(format!("All entries of {name} are deleted on every member, and in {regions}. This cannot be undone."))
@@ -146,7 +137,7 @@ pub async fn effect_of_creating(mesh: &Mesh, namespace: &Namespace) -> Result<(b
 }
 
 pub(super) async fn is_from_first_use(mesh: &Mesh, name: &str) -> Result<bool, Error> {
-    Ok(super::mesh_settings::read(mesh).await?.is_some_and(|report| report.first_used.iter().any(|it| it == name)))
+    Ok(super::mesh_settings::read(mesh).await?.first_used.iter().any(|it| it == name))
 }
 
 /// The warnings about the settings of a new namespace.

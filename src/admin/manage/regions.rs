@@ -33,15 +33,13 @@ pub async fn all(mesh: &Mesh) -> Result<Vec<Region>, Error> {
             Ok(all)
         }
         Ok(_) => Err(Error::UnexpectedReply),
-        // A mesh with a node of an older version has no regions.
-        Err(error) if *error.kind() == ErrorKind::Unsupported => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }
 }
 
 /// The namespaces that name a region.
 pub(super) async fn naming(mesh: &Mesh, region: &str) -> Result<Vec<Namespace>, Error> {
-    Ok(namespaces::all(mesh).await?.into_iter().filter(|it| it.regions().iter().any(|name| name == region)).collect())
+    Ok(namespaces::all(mesh).await?.into_iter().filter(|it| it.regions.iter().any(|name| name == region)).collect())
 }
 
 /// The own status of each member. One that is down is not asked, and counts as unreachable.
@@ -229,10 +227,6 @@ async fn send(mesh: &Mesh, change: RegionChange) -> Result<bool, Error> {
         Err(error) if *error.kind() == ErrorKind::Invalid => {
             Err(Error::Refused { what: error.message().to_owned(), next: "then repeat this change".to_owned() })
         }
-        Err(error) if *error.kind() == ErrorKind::Unsupported => Err(Error::Refused {
-            what: "a node runs a version without regions: nothing changed".to_owned(),
-            next: "upgrade all nodes, then run `meshwork upgrade finalize`".to_owned(),
-        }),
         Err(error) => Err(error.into()),
     }
 }
@@ -288,7 +282,7 @@ impl FlushedRegions {
 pub async fn until_flushed(mesh: &Mesh, flushed: &Emptied) -> Option<FlushedRegions> {
     let name = &flushed.namespace;
     let mark = u64::from_str_radix(&flushed.mark, 16).ok()?;
-    let regions = namespaces::one(mesh, name).await.ok()?.regions();
+    let regions = namespaces::one(mesh, name).await.ok()?.regions.clone();
     if regions.is_empty() {
         return None;
     }

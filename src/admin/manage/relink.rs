@@ -42,7 +42,7 @@ pub async fn warning(mesh: &Mesh, kept: &[String], namespace: &Namespace) -> Res
 
 /// The regions that `namespace` names beside the `kept` ones, and was linked to before.
 pub(super) async fn relinked(mesh: &Mesh, kept: &[String], namespace: &Namespace) -> Result<Vec<String>, Error> {
-    let (name, regions) = (&namespace.name, namespace.regions());
+    let (name, regions) = (&namespace.name, namespace.regions.clone());
     if regions.iter().all(|region| kept.contains(region)) {
         return Ok(Vec::new());
     }
@@ -62,7 +62,7 @@ async fn compare(
     namespace: &Namespace,
     check: DuplicateCheck,
 ) -> Result<Vec<String>, Error> {
-    let new: Vec<_> = namespace.regions().into_iter().filter(|region| !kept.contains(region)).collect();
+    let new: Vec<_> = namespace.regions.iter().filter(|region| !kept.contains(region)).cloned().collect();
     let mut warnings = Vec::new();
     if new.is_empty() {
         return Ok(warnings);
@@ -91,7 +91,7 @@ pub async fn set(
 ) -> Result<Changed, Error> {
     let mut prepared = settings::prepare(mesh, name, wanted.clone()).await?;
     if !replace_local {
-        let kept = prepared.before.regions();
+        let kept = prepared.before.regions.clone();
         prepared.warnings.extend(compare(mesh, &kept, &prepared.after, check).await?);
         prepared.warnings.extend(warning(mesh, &kept, &prepared.after).await?);
         return prepared.apply(mesh, dry_run).await;
@@ -168,7 +168,7 @@ pub async fn add_replacing(mesh: &Mesh, region: Region, dry_run: bool) -> Result
 
 /// Checks before anything is discarded that the namespace can be linked afterwards.
 fn check_sources(namespace: &Namespace, added: &[Region]) -> Result<(), Error> {
-    let (name, regions) = (&namespace.name, namespace.regions());
+    let (name, regions) = (&namespace.name, namespace.regions.clone());
     let (what, next) = match regions.iter().find(|region| added.iter().all(|known| known.name != **region)) {
         Some(region) => (
             format!("{name} names {region:?}, which is no region of this mesh: nothing changed"),
@@ -184,12 +184,12 @@ fn check_sources(namespace: &Namespace, added: &[Region]) -> Result<(), Error> {
 }
 
 fn replacement(namespace: &Namespace) -> String {
-    let (name, regions) = (&namespace.name, namespace.regions().join(", "));
+    let (name, regions) = (&namespace.name, namespace.regions.join(", "));
     format!("All entries of {name} in this region are deleted, and replaced by those of {regions}.")
 }
 
 fn one_side_only(namespace: &Namespace) -> String {
-    let (name, regions) = (&namespace.name, namespace.regions().join(", "));
+    let (name, regions) = (&namespace.name, namespace.regions.join(", "));
     format!("Writes to {name} that have not reached {regions} are lost. Replace only one side, or both end up empty.")
 }
 
@@ -204,13 +204,13 @@ pub(super) async fn discard(mesh: &Mesh, namespace: &Namespace, mut wanted: Map<
 }
 
 async fn link(mesh: &Mesh, namespace: &Namespace) -> Result<(), Error> {
-    let wanted = Map::from_iter([("regions".to_owned(), json!(namespace.regions()))]);
+    let wanted = Map::from_iter([("regions".to_owned(), json!(namespace.regions))]);
     let steps = async { settings::prepare(mesh, &namespace.name, wanted).await?.apply(mesh, false).await };
     steps.await.map(drop).map_err(|error| unfinished(namespace, &error))
 }
 
 fn unfinished(namespace: &Namespace, error: &Error) -> Error {
-    let (name, regions) = (&namespace.name, namespace.regions().join(","));
+    let (name, regions) = (&namespace.name, namespace.regions.join(","));
     Error::Unfinished {
         what: format!("the replacement has stopped at {name}, and may have left namespaces unlinked: {}", error.what()),
         next: format!(

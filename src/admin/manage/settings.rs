@@ -7,7 +7,6 @@ use crate::manage::mesh_settings;
 use crate::manage::namespaces::{self, object};
 use crate::{Error, members, rpc, units};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
-use meshwork_core::features::Feature;
 use meshwork_core::namespace::{Eviction, MergeMode, Namespace, Reads, SendMode};
 use meshwork_core::wire::control::SettingsReport;
 use serde_json::{Map, Value};
@@ -71,7 +70,7 @@ pub async fn prepare(mesh: &Mesh, name: &str, settings: Map<String, Value>) -> R
             prepared.warnings.push(format!(
                 "Keys without an expiry can then be evicted in {names}, too. To keep them, run a command such as \
                  `meshwork namespace set {first} --eviction {}` before the memory is full.",
-                prepared.before.eviction_name()
+                prepared.before.eviction.name()
             ));
         }
     }
@@ -86,9 +85,10 @@ pub async fn followers(mesh: &Mesh, before: &Namespace, after: &Namespace) -> Re
     if Namespace::like(before, &before.name) == Namespace::like(after, &before.name) {
         return Ok(Vec::new());
     }
-    let is_first = |it: &SettingsReport| it.settings.databases(&it.configured_databases).first() == Some(&before.name);
-    let mut names = mesh_settings::read(mesh).await?.filter(is_first).map_or_default(|report| report.first_used);
-    names.retain(|name| *name != before.name);
+    let SettingsReport { settings, configured_databases, first_used: mut names, .. } =
+        mesh_settings::read(mesh).await?;
+    let is_first = settings.databases(&configured_databases).first() == Some(&before.name);
+    names.retain(|name| is_first && *name != before.name);
     names.sort();
     Ok(names)
 }
@@ -99,7 +99,7 @@ async fn check_nothing_evicted(mesh: &Mesh, names: &[String]) -> Result<(), Erro
     let mut up = rpc::status(mesh).await?.members;
     up.retain(|member| member.role != "removed" && member.health != "down");
     let reports = members::ask(mesh, up).await;
-    let mut figures = reports.iter().flat_map(|it| &it.reported).flat_map(|status| status.namespaces.iter().flatten());
+    let mut figures = reports.iter().flat_map(|it| &it.reported).flat_map(|status| status.namespaces.iter());
     let Some(name) = figures.find(|it| it.has_evicted && names.contains(&it.name)).map(|it| &it.name) else {
         return Ok(());
     };
@@ -131,7 +131,7 @@ fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Er
         fields[&setting] = value;
     }
     let wrong = |what: String| invalid(what, "correct the value; `meshwork namespace set --help` shows the forms");
-    let after = namespaces::from_object(fields).map_err(wrong)?.normalized();
+    let after = serde_json::from_value::<Namespace>(fields).map_err(|error| wrong(error.to_string()))?;
     // The cluster's own N limits only n, which cannot change.
     after.check(u8::MAX).map_err(|error| wrong(error.to_string()))?;
     let effect = effect(&before, &after);
@@ -183,7 +183,7 @@ fn words(setting: &str, value: &Value) -> String {
 
 /// Warns if the setting `reads = leased` has no effect.
 pub(crate) fn lease_warning(namespace: &Namespace) -> Option<String> {
-    let obstacle = namespace.lease_obstacle().filter(|_| namespace.reads() == Reads::Leased)?;
+    let obstacle = namespace.lease_obstacle().filter(|_| namespace.reads == Reads::Leased)?;
     Some(format!(
         "Leases do not serve the reads of {}, because {obstacle}. Change that, or set reads to quorum.",
         namespace.name
@@ -192,8 +192,8 @@ pub(crate) fn lease_warning(namespace: &Namespace) -> Option<String> {
 
 /// Warns if the setting `merge = sessions` has no effect.
 pub(crate) fn merge_warning(namespace: &Namespace) -> Option<String> {
-    let sends_values = !namespace.regions().is_empty() && namespace.send() == SendMode::Values;
-    (namespace.merge() == MergeMode::Sessions && !sends_values).then(|| {
+    let sends_values = !namespace.regions.is_empty() && namespace.send == SendMode::Values;
+    (namespace.merge == MergeMode::Sessions && !sends_values).then(|| {
         format!("The setting merge has no effect until {} is linked to a region, and sends values.", namespace.name)
     })
 }
@@ -208,14 +208,14 @@ fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {
     if sees_all(after) && after.r + before.w <= after.n {
         warnings.push("For some seconds a read can miss a write from before this change, until the owners have compared their copies.".to_owned());
     }
-    if (before.reads(), before.lease_obstacle()) != (after.reads(), after.lease_obstacle()) {
+    if (before.reads, before.lease_obstacle()) != (after.reads, after.lease_obstacle()) {
         warnings.extend(lease_warning(after));
     }
     if merge_warning(before).is_none() {
         warnings.extend(merge_warning(after));
     }
-    if before.merge() != after.merge() && !after.regions().is_empty() {
-        warnings.push(format!("Each region has its own merge setting: set it in {}, too.", after.regions().join(", ")));
+    if before.merge != after.merge && !after.regions.is_empty() {
+        warnings.push(format!("Each region has its own merge setting: set it in {}, too.", after.regions.join(", ")));
     }
     if (before.ttl_default, before.ttl_max) != (after.ttl_default, after.ttl_max) {
         warnings.push("Entries that are there keep their expiry.".to_owned());
@@ -224,8 +224,8 @@ fn warnings(before: &Namespace, after: &Namespace) -> Vec<String> {
         warnings.push("Longer values that are there stay, and can be read.".to_owned());
     }
     let only_in = |one: &Namespace, other: &Namespace| {
-        let kept = other.regions();
-        one.regions().into_iter().filter(|region| !kept.contains(region)).collect::<Vec<_>>().join(", ")
+        let kept = other.regions.clone();
+        one.regions.iter().filter(|region| !kept.contains(region)).cloned().collect::<Vec<_>>().join(", ")
     };
     let (linked, unlinked) = (only_in(after, before), only_in(before, after));
     if !linked.is_empty() {
@@ -256,35 +256,18 @@ impl Prepared {
 
 async fn change(mesh: &Mesh, before: Namespace, after: &Namespace) -> Result<bool, Error> {
     let request = ClientControl::NamespaceChange { before: Box::new(before), after: Box::new(after.clone()) };
-    let mut answer = mesh.control(request.clone()).await;
-    // An older node does not support this request, so try the other members.
-    if answer.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Unsupported) {
-        for member in rpc::status(mesh).await?.members.iter().filter(|member| member.health == "alive") {
-            answer = mesh.control_at(member.address, request.clone()).await;
-            if !answer.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Unsupported) {
-                break;
-            }
-        }
-    }
-    let changed = match answer {
+    let changed = match mesh.control(request).await {
         Ok(ControlReply::Changed(changed)) => changed,
         Ok(_) => return Err(Error::UnexpectedReply),
         Err(error) if *error.kind() == ErrorKind::Invalid => {
-            let next = match after.feature() {
-                Some(Feature::Regions) => {
+            let next = match after.regions.is_empty() {
+                true => "look at the namespace again: `meshwork namespace show NAME`",
+                false => {
                     "`meshwork region status` lists the regions; `meshwork namespace show NAME` shows the settings"
                 }
-                Some(_) if error.message().contains("upgrade") => {
-                    "`meshwork upgrade status` names nodes that are too old; `meshwork namespace show NAME` shows the settings"
-                }
-                Some(_) | None => "look at the namespace again: `meshwork namespace show NAME`",
             };
             let next = next.to_owned();
             return Err(Error::Refused { what: error.message().to_owned(), next });
-        }
-        Err(error) if *error.kind() == ErrorKind::Unsupported => {
-            let what = "no node is of a version that can change a namespace: nothing changed".to_owned();
-            return Err(Error::Refused { what, next: "upgrade a node, and ask again".to_owned() });
         }
         Err(error) => return Err(error.into()),
     };
@@ -324,7 +307,7 @@ mod tests {
         assert_eq!(linked.effect, effect);
         let unlink = json!({ "regions": [], "send": "values" });
         let unlinked = judge(linked.after, unlink.as_object().unwrap().clone()).unwrap();
-        assert_eq!(unlinked.after, Namespace::new("users"), "older nodes know all its settings");
+        assert_eq!(unlinked.after, Namespace::new("users"));
         assert!(unlinked.warnings[0].contains("no longer sent to ap, us"), "{:?}", unlinked.warnings);
     }
 
@@ -334,8 +317,8 @@ mod tests {
             |before: &Prepared, to: Value| judge(before.after.clone(), to.as_object().unwrap().clone()).unwrap();
         let volatile = asked(&json!({ "eviction": "volatile" })).unwrap();
         assert_eq!(volatile.effect, "users: eviction changes from on to volatile. Entries stay.");
-        assert!(change(&volatile, json!({ "r": 3 })).after.evicts_volatile());
-        assert_eq!(change(&volatile, json!({ "eviction": "none" })).after.feature(), None);
+        assert_eq!(change(&volatile, json!({ "r": 3 })).after.eviction, Eviction::Volatile);
+        assert_eq!(change(&volatile, json!({ "eviction": "none" })).after.eviction, Eviction::None);
         assert_eq!(change(&volatile, json!({ "eviction": "on" })).after, Namespace::new("users"));
     }
 

@@ -3,7 +3,6 @@
 use crate::Error;
 use crate::manage::changes::Prepared;
 use meshwork_client::NodeStatus;
-use meshwork_core::features::{Build, Feature};
 use meshwork_core::wire::control::{LayoutChange, UpgradeStatus};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -37,7 +36,7 @@ pub struct Member {
     pub node: String,
     /// Empty: unknown.
     pub version: String,
-    /// The commit that its program was built from. Null before 0.1.3, in embedded nodes, and in builds without git.
+    /// The commit that its program was built from. Null in embedded nodes, and in builds without git.
     pub commit: Option<String>,
     /// Whether it is alive.
     #[schemars(extend("enum" = ["alive", "suspect", "down"]))]
@@ -45,24 +44,17 @@ pub struct Member {
 }
 
 impl Upgrade {
-    /// Reads a node's status; `None` if its version has no feature flags.
+    /// Reads a node's status.
     #[must_use]
-    pub fn of(status: &NodeStatus) -> Option<Self> {
-        let mut features = status.upgrade.clone()?;
+    pub fn of(status: &NodeStatus) -> Self {
+        let mut features = status.upgrade.clone();
         let commits = std::mem::take(&mut features.commits);
-        let knows = |member: &str, feature: Feature| {
-            let off = features.off.iter().find(|off| off.name == feature.name());
-            features.on.iter().any(|on| on == feature.name())
-                || off.is_some_and(|off| off.missing.iter().all(|name| name != member))
-        };
         let known = status.members.iter().filter(|member| member.role != "removed");
         let members = known.map(|member| {
-            // A node before 0.1.3 reports versions as they were announced.
-            let build = Build::of(&member.version, |feature| knows(&member.name, feature));
             let node = member.node.to_string();
-            let commit = commits.get(&node).map(String::as_str).or(build.commit).map(str::to_owned);
+            let commit = commits.get(&node).cloned();
             let (name, health) = (member.name.clone(), member.health.clone());
-            Member { name, node, version: build.version.to_owned(), commit, health }
+            Member { name, node, version: member.version.clone(), commit, health }
         });
         let members = members.collect();
         let mut missing: Vec<&str> = features.off.iter().flat_map(|it| &it.missing).map(String::as_str).collect();
@@ -71,16 +63,16 @@ impl Upgrade {
         let next = if !missing.is_empty() {
             format!(
                 "upgrade and restart {}; run `meshwork node remove NAME` for a lost node. Until all are upgraded, each node can \
-                 go back to the version before",
+                 go back to 0.1.4",
                 missing.join(", ")
             )
         } else if features.off.is_empty() {
             "nothing to do: all features are on".to_owned()
         } else {
-            "run `meshwork upgrade finalize` when you want to keep the new version; until then each node can go back to the version before"
+            "run `meshwork upgrade finalize` when you want to keep the new version; until then each node can go back to 0.1.4"
                 .to_owned()
         };
-        Some(Self { schema_version: 1, members, features, next, changed: None })
+        Self { schema_version: 1, members, features, next, changed: None }
     }
 
     /// Features that `finalize` would turn on.

@@ -63,7 +63,7 @@ pub(crate) async fn judge_with_namespaces(
     findings.extend(findings::machines::all(mesh_status, namespaces));
     let returned = mesh_status.first.members.iter().filter(|it| it.role == "removed" && it.health == "alive");
     findings.extend(findings::healing::refused_values(&members::ask(mesh, returned.cloned().collect()).await));
-    if namespaces.iter().any(|namespace| !namespace.regions().is_empty())
+    if namespaces.iter().any(|namespace| !namespace.regions.is_empty())
         && let Ok(linked) = regions::all(mesh).await
     {
         findings.extend(findings::regions::unknown(namespaces, &linked));

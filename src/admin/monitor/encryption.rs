@@ -48,8 +48,7 @@ impl Encryption {
         }
         parts.extend(problems(status).map(|(what, fix)| format!("{what}: {fix}")));
         let rewrite_fails = stats.encryption_failing.saturating_sub(stats.encryption_rewrap_failing);
-        let plain = [stats.encryption_awaits_finalize, stats.encryption_rewriting, rewrite_fails];
-        let has_plain_text = plain != [0; 3] || stats.encryption_plain_copies > 0;
+        let has_plain_text = stats.encryption_rewriting > 0 || rewrite_fails > 0 || stats.encryption_plain_copies > 0;
         Some(Self { active_key, old_keys, old_keys_used, has_plain_text, summary: parts.join("; ") })
     }
 }
@@ -60,7 +59,6 @@ pub(super) fn problems(status: &NodeStatus) -> impl Iterator<Item = (&str, &str)
     let trouble = status.disk.as_ref().and_then(|disk| disk.encryption_trouble.as_deref());
     let all = [
         (stats.encryption_keys_broken, ("the last reload rejected the key file", "see the log, and correct the file")),
-        (stats.encryption_awaits_finalize, ("the store holds plain text", "run `meshwork upgrade finalize`")),
         (
             stats.encryption_failing,
             trouble.map_or(("the store cannot be encrypted", "see the log for the reason"), split_fix),

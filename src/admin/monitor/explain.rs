@@ -188,18 +188,10 @@ mod tests {
     }
 
     fn replica(name: &str, owner: bool, version: Option<Version>) -> ReplicaReport {
-        let copy = Inspection {
-            node: NodeId(1),
-            layout: None,
-            standing: if owner { ReplicaStanding::Ready } else { ReplicaStanding::NoOwner },
-            held: if version.is_some() { ReplicaCopy::Value } else { ReplicaCopy::Absent },
-            version,
-            value_bytes: 3,
-            expires_at: None,
-            forgotten: Version::ZERO,
-            hints: Vec::new(),
-            urgent: false,
-        };
+        let mut copy = Inspection::absent(NodeId(1));
+        copy.standing = if owner { ReplicaStanding::Ready } else { ReplicaStanding::NoOwner };
+        copy.held = if version.is_some() { ReplicaCopy::Value } else { ReplicaCopy::Absent };
+        (copy.version, copy.value_bytes) = (version, 3);
         ReplicaReport { name: name.to_owned(), owner, seconds: 0.001, copy: Some(copy), error: None }
     }
 

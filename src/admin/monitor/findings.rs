@@ -2,7 +2,7 @@
 //!
 //! Each rule checks one fact, and reports nothing for a healthy mesh, even during a planned change. To add a rule:
 //!
-//! - Add the fact to `NodeStatus`, as an `Option` that is `None` from older nodes.
+//! - Add the fact to `NodeStatus`, with a default for nodes of the last release.
 //! - Write a function for it here, and list it in `NODE_RULES` or `MESH_RULES`.
 
 pub(super) mod healing;
@@ -98,7 +98,7 @@ type NodeRule = fn(&NodeStatus, SystemTime) -> Vec<Finding>;
 type MeshRule = fn(&MeshStatus) -> Vec<Finding>;
 
 /// Rules for one node's own status.
-const NODE_RULES: [(&str, NodeRule); 10] = [
+const NODE_RULES: [(&str, NodeRule); 9] = [
     ("half_reachable", |status, _| half_reachable(status).into_iter().collect()),
     ("certificate", |status, now| certificate(status, now).into_iter().chain(renewal(status)).collect()),
     ("disk", disk),
@@ -108,11 +108,10 @@ const NODE_RULES: [(&str, NodeRule); 10] = [
     ("skew", |status, _| skew(status).into_iter().collect()),
     ("tokens", |status, _| tokens(status).into_iter().collect()),
     ("encryption", encryption),
-    ("clients", |status, _| old_clients(status).into_iter().collect()),
 ];
 
 /// Rules that compare what several nodes say.
-const MESH_RULES: [(&str, MeshRule); 14] = [
+const MESH_RULES: [(&str, MeshRule); 13] = [
     ("serving", serving),
     ("reachable", reachable),
     ("connected", connected),
@@ -125,7 +124,6 @@ const MESH_RULES: [(&str, MeshRule); 14] = [
     ("healing", healing::waits),
     ("cloned", cloned),
     ("issuer", issuer),
-    ("features", features),
     ("settings", settings::differences),
 ];
 
@@ -179,23 +177,12 @@ fn renewal(status: &NodeStatus) -> Option<Finding> {
 
 /// Warns if nodes renew their certificates and no node is the issuer.
 fn issuer(mesh_status: &MeshStatus) -> Vec<Finding> {
-    // An older version does not say whether it is the issuer.
-    let is_no_issuer = |asked: &MemberReport| {
-        asked.reported.as_ref().is_ok_and(|it| it.stats.is_issuer == 0 && healing::is_known_to(it))
-    };
+    let is_no_issuer = |asked: &MemberReport| asked.reported.as_ref().is_ok_and(|it| it.stats.is_issuer == 0);
     let is_needed = mesh_status.reported().any(|status| status.stats.renewal_enabled > 0);
     let what = "no member is the issuer, so no node can join with a token or renew its certificate";
     let fix = "restore the authority's directory on a member, set its issuer.dir, and set issuer.address on all nodes";
     let is_missing = is_needed && mesh_status.asked.iter().all(is_no_issuer);
     is_missing.then(|| Finding::warning(what.to_owned(), fix.to_owned())).into_iter().collect()
-}
-
-/// Reports a new mesh that has not turned on its features.
-fn features(MeshStatus { first, .. }: &MeshStatus) -> Vec<Finding> {
-    let ready = first.upgrade.iter().flat_map(|it| &it.off).filter(|feature| feature.missing.is_empty()).count();
-    let what = format!("this mesh was founded with {ready} features off, such as large collections and self-healing");
-    let fix = "run `meshwork upgrade finalize`".to_owned();
-    (first.stats.features_stay_off > 0 && ready > 0).then(|| Finding::warning(what, fix)).into_iter().collect()
 }
 
 /// Reports nodes that have met two processes from copies of one data directory.
@@ -222,18 +209,6 @@ fn tokens(status: &NodeStatus) -> Option<Finding> {
     (!problems.is_empty()).then(|| {
         let what = format!("{} keeps its last good tokens: {}", status.name, problems.join(", and "));
         let fix = "correct the file before the node restarts; the node's log has the path and the reason";
-        Finding::warning(what, fix.to_owned())
-    })
-}
-
-fn old_clients(status: &NodeStatus) -> Option<Finding> {
-    (status.stats.old_client_headers_recent > 0).then(|| {
-        let what = format!(
-            "a client older than 0.1.3 has read a collection above 8 MiB at {}: a client of 0.1.1 gets only its header, \
-             and its backup lacks the elements",
-            status.name
-        );
-        let fix = "upgrade the client, and repeat the backup; this warning ends 25 hours after the last such read";
         Finding::warning(what, fix.to_owned())
     })
 }
@@ -457,7 +432,7 @@ fn joining(mesh_status: &MeshStatus) -> Vec<Finding> {
 
 /// Reports machines with wrong clocks. Their nodes keep serving, because they use the mesh's time.
 fn clocks(mesh_status: &MeshStatus) -> Vec<Finding> {
-    // Use each node's report on its own clock. The first node may be too old to report any.
+    // Use each node's report on its own clock.
     let reported = mesh_status.reported();
     let own = reported.filter_map(|status| status.members.iter().find(|member| member.node == status.node));
     let known: Vec<(&str, i64)> = own.filter_map(|it| Some((it.name.as_str(), it.clock_wrong_by_ms?))).collect();
@@ -489,7 +464,7 @@ fn half_reachable(NodeStatus { name, stats, .. }: &NodeStatus) -> Option<Finding
 fn slow(mesh_status: &MeshStatus) -> Vec<Finding> {
     let reported: Vec<&NodeStatus> = mesh_status.reported().collect();
     let risen_to_ms = |node| {
-        let trips = reported.iter().filter_map(|it| it.round_trips.as_ref()?.iter().find(|to| to.node == node));
+        let trips = reported.iter().filter_map(|it| it.round_trips.iter().find(|to| to.node == node));
         let is_slow = |trip: &RoundTrip| {
             trip.took_us >= SLOW_FROM_US && trip.least_us > 0 && trip.took_us >= SLOWER * trip.least_us
         };

@@ -14,7 +14,7 @@ pub struct Backlog {
     /// `alive`, `suspect` or `down`.
     #[schemars(extend("enum" = ["alive", "suspect", "down"]))]
     pub health: String,
-    /// Hints that other nodes hold for it. Older nodes do not report the targets of their hints.
+    /// Hints that other nodes hold for it.
     pub waiting: u64,
     /// Hints that it holds for other nodes. This field and the following are `None` if it did not answer.
     pub held: Option<u64>,
@@ -53,9 +53,8 @@ fn add_up(known: &[MemberStatus], asked: &[MemberReport]) -> Hints {
     let reported = || asked.iter().filter_map(|asked| asked.reported.as_ref().ok());
     let backlog = |member: &MemberStatus| {
         let own = reported().find(|reported| reported.node == member.node).map(|reported| reported.stats);
-        let waiting = reported()
-            .flat_map(|reported| reported.hints_for.iter().flatten())
-            .filter(|hints| hints.node == member.node);
+        let waiting =
+            reported().flat_map(|reported| reported.hints_for.iter()).filter(|hints| hints.node == member.node);
         Backlog {
             name: member.name.clone(),
             health: member.health.clone(),

@@ -41,7 +41,7 @@ pub struct Slow {
 #[derive(Clone, Debug, Default)]
 pub struct TrafficReport {
     by_node: Vec<(String, Traffic)>,
-    /// Nodes that did not answer, or are too old to report traffic.
+    /// Nodes that did not answer.
     pub silent: Vec<String>,
 }
 

@@ -40,7 +40,7 @@ impl Leases {
         let mut sum = ShardStats::default();
         answers().for_each(|status| sum.add(&status.stats));
         let would_gain = |namespace: &Namespace| {
-            let figures = answers().flat_map(|status| status.namespaces.iter().flatten());
+            let figures = answers().flat_map(|status| status.namespaces.iter());
             let counts = figures.filter(|it| it.name == namespace.name).map(|it| (it.hits + it.misses, it.requests));
             let (reads, requests) = counts.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
             would_gain(namespace, reads, requests)
@@ -93,7 +93,7 @@ impl Leases {
 
 fn would_gain(namespace: &Namespace, reads: u64, requests: u64) -> bool {
     let is_mostly_read = reads >= SUGGESTED_FROM_READS && reads >= requests / 4 * 3;
-    is_mostly_read && namespace.reads() == Reads::Quorum && namespace.lease_obstacle().is_none()
+    is_mostly_read && namespace.reads == Reads::Quorum && namespace.lease_obstacle().is_none()
 }
 
 #[cfg(test)]
@@ -106,7 +106,7 @@ mod tests {
         let mut namespace = Namespace::new("pages");
         assert!(would_gain(&namespace, 3_000_000, 4_000_000));
         assert!(!would_gain(&namespace, 2_000_000, 4_000_000) && !would_gain(&namespace, 1_000, 1_000));
-        assert!(!would_gain(&namespace.clone().with_reads(Reads::Leased), 3_000_000, 3_000_000));
+        assert!(!would_gain(&Namespace { reads: Reads::Leased, ..namespace.clone() }, 3_000_000, 3_000_000));
         namespace.mode = Mode::Strict;
         assert!(!would_gain(&namespace, 3_000_000, 3_000_000));
     }

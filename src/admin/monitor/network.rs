@@ -40,7 +40,7 @@ pub fn of(mesh_status: &MeshStatus) -> Network {
         schema_version: 1,
         nodes: members.iter().map(|asked| asked.observed.name.clone()).collect(),
         round_trip_us: rows(&reported, &nodes, |status, other| {
-            Some(status.round_trips.as_ref()?.iter().find(|trip| trip.node == other)?.took_us)
+            Some(status.round_trips.iter().find(|trip| trip.node == other)?.took_us)
         }),
         clock_offset_ms: rows(&reported, &nodes, |status, other| {
             status.members.iter().find(|member| member.node == other)?.clock_offset_ms

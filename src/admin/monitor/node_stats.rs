@@ -1,6 +1,6 @@
 //! The memory, disk usage and uptime of each node, for `meshwork status`.
 //!
-//! Nodes that are down are not queried. Every released version reports these numbers.
+//! Nodes that are down are not queried.
 
 use crate::members::{self, MemberReport};
 use meshwork_client::{MemberStatus, Mesh, NodeStatus};
@@ -91,12 +91,9 @@ mod tests {
     use meshwork_core::{time::Wall, value::Hlc};
 
     fn member(health: &str, started: u64) -> MemberStatus {
-        let fields = json!({
-            "node": meshwork_client::NodeId(1), "name": "a", "zone": "z", "weight": 100, "address": "127.0.0.1:1", "shards": 1,
-            "role": "member", "health": health, "replica": "", "partitions": 8, "clock_offset_ms": null,
-            "incarnation": Hlc::at(Wall(started)),
-        });
-        serde_json::from_value(fields).unwrap()
+        crate::testing::with(crate::testing::member("mesh", 1), |member| {
+            (member.health, member.incarnation) = (health.to_owned(), Hlc::at(Wall(started)));
+        })
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Combines the predictions of all members: `predictions` in `meshwork status` and in the console.
 //!
 //! Hit ratios are weighted by each node's reads. For the time until a namespace is full and for the nodes wanted, the
-//! most urgent node counts. Nodes of older versions report nothing, and are left out.
+//! most urgent node counts.
 
 use crate::members::MemberReport;
 use meshwork_client::NodeStatus;
@@ -102,7 +102,7 @@ pub fn of(asked: &[MemberReport]) -> Predictions {
     let statuses = || asked.iter().filter_map(|asked| asked.reported.as_ref().ok());
     let mut by_name: BTreeMap<&str, (Vec<PredictedHits>, Vec<Full>)> = BTreeMap::new();
     for status in statuses() {
-        for figures in status.namespaces.iter().flatten() {
+        for figures in status.namespaces.iter() {
             let (hits, fulls) = by_name.entry(&figures.name).or_default();
             hits.extend(figures.predicted);
             fulls.extend(figures.full_in.as_ref().map(|full| Full {

@@ -16,7 +16,7 @@ pub struct Sample {
     hits: u64,
     misses: u64,
     memory_bytes: u64,
-    /// The latency histograms; without buckets if the node does not report them.
+    /// The latency histograms.
     durations: Durations,
 }
 
@@ -32,14 +32,14 @@ impl Sample {
             hits: stats.hits,
             misses: stats.misses,
             memory_bytes: stats.memory_bytes,
-            durations: status.durations.clone().unwrap_or_default(),
+            durations: status.durations.clone(),
         }
     }
 
     /// Samples one namespace on a node.
     #[must_use]
     pub fn of_namespace(figures: &NamespaceFigures, status: &NodeStatus, at: SystemTime) -> Self {
-        let bounds_us = status.durations.as_ref().map(|known| known.bounds_us.clone()).unwrap_or_default();
+        let bounds_us = status.durations.bounds_us.clone();
         Self {
             at,
             requests: figures.requests,
@@ -163,7 +163,7 @@ pub struct Point {
     pub hit_ratio: Option<f64>,
     /// Bytes accounted.
     pub memory_bytes: u64,
-    /// p50 read latency, microseconds. Each latency is `None` without such requests, or from an older node.
+    /// p50 read latency, microseconds. Each latency is `None` without such requests.
     pub read_p50_us: Option<f64>,
     /// p99 read latency, microseconds.
     pub read_p99_us: Option<f64>,

@@ -192,58 +192,18 @@ impl Rollout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meshwork_core::{ring::LayoutName, stats::ShardStats, value::Hlc, wire::control::MemberStatus};
+    use crate::testing::{self, with};
+    use meshwork_core::{ring::LayoutName, wire::control::MemberStatus};
 
     fn member(node: u128, role: &str, health: &str) -> MemberStatus {
-        MemberStatus {
-            node: NodeId(node),
-            name: format!("node-{node}"),
-            zone: "a".to_owned(),
-            weight: 100,
-            address: "127.0.0.1:1".parse().unwrap(),
-            shards: 1,
-            role: role.to_owned(),
-            health: health.to_owned(),
-            replica: "ready".to_owned(),
-            partitions: 8,
-            clock_offset_ms: None,
-            incarnation: Hlc(1),
-            drained: false,
-            version: String::new(),
-            clock_wrong_by_ms: None,
-        }
-    }
-
-    fn whole(node: u128) -> NodeStatus {
-        NodeStatus {
-            schema_version: 1,
-            node: NodeId(node),
-            name: format!("node-{node}"),
-            cluster: "c".to_owned(),
-            state: "ready".to_owned(),
-            ready: true,
-            layout: Some(LayoutName { epoch: 1, hash: 7 }),
-            layout_agreed: true,
-            transition: String::new(),
-            partitions_at_risk: 0,
-            members: (1..=3).map(|node| member(node, "member", "alive")).collect(),
-            fenced: None,
-            stats: ShardStats::default(),
-            disk: None,
-            certificate_expires: None,
-            upgrade: None,
-            durations: None,
-            hints_for: None,
-            namespaces: None,
-            round_trips: None,
-            regions: Vec::new(),
-        }
+        with(testing::member("node", node), |it| (it.role, it.health) = (role.to_owned(), health.to_owned()))
     }
 
     fn judged(change: impl FnOnce(&mut NodeStatus)) -> Rollout {
-        let mut reported: Vec<_> = (1..=3).map(|node| (format!("node-{node}"), Ok(whole(node)))).collect();
+        let mut reported: Vec<_> =
+            (1..=3).map(|node| (format!("node-{node}"), Ok(testing::status("node", node)))).collect();
         change(reported[1].1.as_mut().unwrap());
-        judge(&whole(1), &reported, &[Namespace::new("default")])
+        judge(&testing::status("node", 1), &reported, &[Namespace::new("default")])
     }
 
     #[test]
@@ -277,9 +237,8 @@ mod tests {
 
     #[test]
     fn a_node_that_has_left_blocks_nothing_and_one_that_is_leaving_does() {
-        let left = MemberStatus { partitions: 0, ..member(4, "leaving", "alive") };
         for health in ["alive", "down"] {
-            let left = MemberStatus { health: health.to_owned(), ..left.clone() };
+            let left = with(member(4, "leaving", health), |it| it.partitions = 0);
             assert!(judged(|status| status.members.push(left)).safe, "{health}");
         }
         assert!(judged(|status| status.members.push(member(4, "joining", "down"))).safe, "it will not join");
@@ -289,9 +248,10 @@ mod tests {
     /// A layout change ends between the two rounds of questions.
     #[test]
     fn a_node_that_became_a_member_after_the_list_was_made_blocks() {
-        let mut first = whole(1);
+        let mut first = testing::status("node", 1);
         first.members[2].role = "joining".to_owned();
-        let reported: Vec<_> = (1..=2).map(|node| (format!("node-{node}"), Ok(whole(node)))).collect();
+        let reported: Vec<_> =
+            (1..=2).map(|node| (format!("node-{node}"), Ok(testing::status("node", node)))).collect();
         let rollout = judge(&first, &reported, &[Namespace::new("default")]);
         assert!(!rollout.safe);
         assert_eq!(rollout.blocking, ["node-3 has just become a member, and was not asked"]);
@@ -299,18 +259,20 @@ mod tests {
 
     #[test]
     fn a_member_that_does_not_answer_and_a_mesh_without_a_layout_block() {
-        let reported = [("node-1".to_owned(), Ok(whole(1))), ("node-2".to_owned(), Err("no route".to_owned()))];
-        assert_eq!(judge(&whole(1), &reported, &[]).blocking, ["node-2 does not answer: no route"]);
-        assert!(!judge(&whole(1), &[], &[]).safe);
+        let reported =
+            [("node-1".to_owned(), Ok(testing::status("node", 1))), ("node-2".to_owned(), Err("no route".to_owned()))];
+        assert_eq!(judge(&testing::status("node", 1), &reported, &[]).blocking, ["node-2 does not answer: no route"]);
+        assert!(!judge(&testing::status("node", 1), &[], &[]).safe);
     }
 
     #[test]
     fn what_an_absence_costs_is_warned_of_and_blocks_nothing() {
-        let reported: Vec<_> = (1..=3).map(|node| (format!("node-{node}"), Ok(whole(node)))).collect();
+        let reported: Vec<_> =
+            (1..=3).map(|node| (format!("node-{node}"), Ok(testing::status("node", node)))).collect();
         let (mut one, mut all) = (Namespace::new("one"), Namespace::new("all"));
         (one.n, one.r, one.w) = (1, 1, 1);
         all.w = 3;
-        let rollout = judge(&whole(1), &reported, &[one, all, Namespace::new("default")]);
+        let rollout = judge(&testing::status("node", 1), &reported, &[one, all, Namespace::new("default")]);
         assert!(rollout.safe);
         assert_eq!(rollout.warnings.len(), 2, "{rollout:?}");
         assert!(

@@ -191,20 +191,14 @@ pub(crate) fn refusal(error: CertificateIssueError) -> Failure {
     let exit = match &error {
         CertificateIssueError::Name(_) => Exit::Usage,
         CertificateIssueError::Exists { .. } => Exit::Refused,
-        CertificateIssueError::File { .. }
-        | CertificateIssueError::NotAnAuthority { .. }
-        | CertificateIssueError::Library(_) => Exit::Failed,
+        _ => Exit::Failed,
     };
     let failure = Failure::new(exit, &error);
     match error {
         CertificateIssueError::File { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
             failure.next("make an authority with `meshwork cert init --cluster NAME`, or name its directory with --dir")
         }
-        CertificateIssueError::File { .. }
-        | CertificateIssueError::Name(_)
-        | CertificateIssueError::Exists { .. }
-        | CertificateIssueError::NotAnAuthority { .. }
-        | CertificateIssueError::Library(_) => failure,
+        _ => failure,
     }
 }
 

@@ -112,7 +112,7 @@ async fn list(client: &ClientArgs, output: Output) -> Result<(), Failure> {
         };
         let state = match existing.iter().any(|known| known.name == namespace) {
             true => "exists",
-            false if is_usual && survey.settings.has_defaults() => "at first use",
+            false if is_usual => "at first use",
             false => "missing",
         };
         Database { number, namespace, source, state, nodes }

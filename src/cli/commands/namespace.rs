@@ -12,7 +12,7 @@ use meshwork_admin::manage::{
     namespaces::{self, APPLY_TIMEOUT, Emptied, Emptying, object},
     regions, relink,
 };
-use meshwork_core::namespace::{Ack, EVICTION_NAMES, MergeMode, Mode, Namespace, Reads, SendMode};
+use meshwork_core::namespace::{Ack, Eviction, MergeMode, Mode, Namespace, Reads, SendMode};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ pub(crate) struct CreateArgs {
     hit_target: Option<f64>,
     /// When memory is full: evict the least-used entries, only those with an expiry (volatile), or nothing (none)
     /// [default: as in the namespace `default`; none with --merge sessions; on with --send invalidations or deletes]
-    #[arg(long, value_parser = EVICTION_NAMES)]
+    #[arg(long, value_parser = Eviction::ALL.map(Eviction::name))]
     eviction: Option<String>,
     /// Without eviction: streams drop the entries that all their groups have acknowledged when memory is nearly full
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = false)]
@@ -145,7 +145,7 @@ pub(crate) struct SetArgs {
     #[arg(long, value_parser = percent_or_none, value_name = "PERCENT")]
     hit_target: Option<Target>,
     /// When memory is full: evict the least-used entries, only those with an expiry (volatile), or nothing (none)
-    #[arg(long, value_parser = EVICTION_NAMES)]
+    #[arg(long, value_parser = Eviction::ALL.map(Eviction::name))]
     eviction: Option<String>,
     /// Without eviction: streams drop the entries that all their groups have acknowledged when memory is nearly full
     #[arg(long, value_name = "BOOL")]
@@ -312,14 +312,14 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
 async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
     let send = SendMode::ALL.into_iter().find(|mode| mode.name() == args.send).unwrap_or_default();
     let reads = Reads::ALL.into_iter().find(|reads| reads.name() == args.reads).unwrap_or_default();
-    let namespace = Namespace::new(&args.name).with_hit_target(args.hit_target).with_trim_acked(args.trim_acked);
     let merge = MergeMode::ALL.into_iter().find(|mode| mode.name() == args.merge).unwrap_or_default();
-    let namespace = namespace.with_merge(merge).with_regions(region_names(&args.regions)).with_send(send);
-    let mut namespace = match &args.eviction {
-        Some(name) => namespace.with_eviction_name(name).map_err(Failure::usage)?,
+    let linked = Namespace::new(&args.name).with_regions(region_names(&args.regions));
+    let namespace =
+        Namespace { hit_target: args.hit_target, trim_acked: args.trim_acked, merge, send, reads, ..linked };
+    let mut namespace = match args.eviction.as_deref().and_then(Eviction::named) {
+        Some(eviction) => Namespace { eviction, ..namespace },
         None => namespace.with_usual_eviction([]),
-    }
-    .with_reads(reads);
+    };
     namespace.n = args.n.unwrap_or(namespace.n);
     namespace.r = args.r.unwrap_or(namespace.r.min(namespace.n));
     namespace.w = args.w.unwrap_or(namespace.w.min(namespace.n));
@@ -398,7 +398,7 @@ fn table_of(all: &[Namespace]) -> String {
     let list = |names: &[String]| if names.is_empty() { "*".to_owned() } else { names.join(",") };
     let millis = |ttl: Option<u64>| ttl.map_or_else(|| "never".to_owned(), |ms| format!("{} s", ms as f64 / 1000.0));
     for namespace in all {
-        let regions = namespace.regions();
+        let regions = namespace.regions.clone();
         table.add_row([
             namespace.name.clone(),
             format!("{:?}", namespace.kind).to_lowercase(),
@@ -410,16 +410,16 @@ fn table_of(all: &[Namespace]) -> String {
             millis(namespace.ttl_max),
             namespace.value_max.to_string(),
             namespace.memory_max.map_or_else(|| "none".to_owned(), |bytes| bytes.to_string()),
-            namespace.eviction_name().to_owned(),
+            namespace.eviction.name().to_owned(),
             namespace.ack.name().to_owned(),
             list(&namespace.readers),
             list(&namespace.writers),
-            namespace.hit_target().map_or_else(|| "none".to_owned(), |percent| format!("{percent} %")),
+            namespace.hit_target.map_or_else(|| "none".to_owned(), |percent| format!("{percent} %")),
             if regions.is_empty() { "none".to_owned() } else { regions.join(",") },
-            namespace.send().name().to_owned(),
-            namespace.trim_acked().to_string(),
-            namespace.reads().name().to_owned(),
-            namespace.merge().name().to_owned(),
+            namespace.send.name().to_owned(),
+            namespace.trim_acked.to_string(),
+            namespace.reads.name().to_owned(),
+            namespace.merge.name().to_owned(),
         ]);
     }
     output::text(&table)

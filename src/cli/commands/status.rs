@@ -62,18 +62,7 @@ async fn fetch(args: &ClientArgs) -> Result<NodeStatus, Failure> {
 pub(crate) fn status_of(reply: ControlReply) -> Result<NodeStatus, Failure> {
     match reply {
         ControlReply::Status(status) => Ok(*status),
-        ControlReply::Routing(_)
-        | ControlReply::Owners(_)
-        | ControlReply::Created(_)
-        | ControlReply::Plan(_)
-        | ControlReply::Changed(_)
-        | ControlReply::Namespaces(_)
-        | ControlReply::Emptied(_)
-        | ControlReply::Traffic(_)
-        | ControlReply::Changes(_)
-        | ControlReply::Regions(_)
-        | ControlReply::Holds(_)
-        | ControlReply::Refused { .. } => Err(connect::unexpected_reply()),
+        _ => Err(connect::unexpected_reply()),
     }
 }
 

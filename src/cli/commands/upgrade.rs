@@ -1,6 +1,6 @@
 //! `meshwork upgrade`: shows each member's version, and finalizes an upgrade, after which no node can be downgraded.
 //!
-//! During a rolling upgrade, an old node that knows few feature flags or none may answer. So the members are queried in
+//! During a rolling upgrade, a node that knows fewer features may answer. So the members are queried in
 //! turn until one knows all features of this version.
 
 use crate::args::ClientArgs;
@@ -11,12 +11,9 @@ use crate::output::{self, Output};
 use clap::Subcommand;
 use meshwork_admin::manage::upgrade::{Member, Upgrade};
 use meshwork_client::{ClientControl, ControlReply, Mesh};
-use meshwork_core::features::Feature;
+use meshwork_core::features::FeatureNames;
 use meshwork_core::wire::control::LayoutChange;
 use std::net::SocketAddr;
-
-/// Shown for a node that announces no version.
-const UNANNOUNCED: &str = "0.1.0, or not heard since it started";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
@@ -75,27 +72,25 @@ async fn ask(client: &ClientArgs) -> Result<((Mesh, SocketAddr), Upgrade), Failu
     let mut newest: Option<(SocketAddr, Upgrade)> = None;
     for address in addresses {
         if let Ok(ControlReply::Status(status)) = mesh.control_at(address, ClientControl::Status).await
-            && let Some(upgrade) = Upgrade::of(&status)
+            && let upgrade = Upgrade::of(&status)
             && newest.as_ref().is_none_or(|(_, newest)| known(newest) < known(&upgrade))
         {
-            let knows_all = known(&upgrade) >= Feature::ALL.len();
+            let knows_all = known(&upgrade) >= FeatureNames::own().iter().count();
             newest = Some((address, upgrade));
             if knows_all {
                 break;
             }
         }
     }
-    let (address, upgrade) = newest.ok_or_else(|| {
-        Failure::new(Exit::Failed, "no node that answers runs a version with `upgrade`")
-            .next("upgrade and restart the nodes one at a time; `meshwork check rollout --wait 5m` says when it is safe to stop the next")
-    })?;
+    let no_answer = || Failure::new(Exit::Failed, "no member answers").next("see why: `meshwork status`");
+    let (address, upgrade) = newest.ok_or_else(no_answer)?;
     Ok(((mesh, address), upgrade))
 }
 
 fn text_of(upgrade: &Upgrade) -> String {
     let mut members = output::table(&["node", "version", "commit", "health"]);
     for Member { name, version, commit, health, .. } in &upgrade.members {
-        let version = if version.is_empty() { UNANNOUNCED } else { version };
+        let version = if version.is_empty() { "not heard since it started" } else { version };
         members.add_row([name, version, commit.as_deref().unwrap_or("unknown"), health]);
     }
     let mut features = output::table(&["feature", "state", "missing at"]);

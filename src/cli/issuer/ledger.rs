@@ -7,7 +7,6 @@
 use super::hosts::{self, ManagedHosts};
 use super::protocol::{IssuerError, JoiningNode};
 use crate::atomic_file;
-use crate::version::Version;
 use meshwork_client::MemberStatus;
 use meshwork_transport::{NAME_BYTES_MAX, Role, SignedCertificate, issuer::fingerprint, rfc3339};
 use serde::{Deserialize, Serialize};
@@ -32,8 +31,6 @@ pub(crate) struct Ledger {
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
-    /// The version and commit that ran `init`.
-    created_by: Option<String>,
     /// By the hash of the secret.
     tokens: BTreeMap<String, Token>,
     /// The latest admission of each name.
@@ -79,13 +76,7 @@ impl Ledger {
 
     /// Writes the record of a new mesh.
     pub(crate) fn create(directory: &Path) -> io::Result<()> {
-        let mut ledger = Self::open(directory)?;
-        ledger.record.created_by = Some(Version::own().text());
-        ledger.store()
-    }
-
-    pub(super) fn is_created_by_this_build(&self) -> bool {
-        self.record.created_by == Some(Version::own().text())
+        Self::open(directory)?.store()
     }
 
     pub(crate) fn store(&self) -> io::Result<()> {
@@ -253,7 +244,7 @@ mod tests {
         let fields = serde_json::json!([{
             "node": meshwork_client::NodeId(1), "name": name, "zone": "z", "weight": 100, "address": "127.0.0.1:1",
             "shards": 1, "role": role, "health": health, "replica": "", "partitions": partitions,
-            "incarnation": meshwork_core::value::Hlc::default(),
+            "incarnation": meshwork_core::value::Hlc::default(), "drained": false, "version": "",
         }]);
         serde_json::from_value(fields).unwrap()
     }

@@ -7,7 +7,7 @@
 //! - `hosts`: the host names and addresses in certificates, and the check of a changed address.
 //! - `renewal`: the task with which a member keeps its certificate valid.
 //! - `member_list`: keeps a member with an emptied `data_dir` from founding a second mesh.
-//! - `new_mesh`: turns on the features of a mesh from `init`.
+//! - `new_mesh`: adds the host names of `init` to its mesh.
 //! - `token_files`: removes revoked tokens from the files of `init` and `join`.
 
 pub(crate) mod hosts;

@@ -27,7 +27,7 @@ pub(crate) enum Request {
     Join { secret: String, node: JoiningNode },
     /// Renews the caller's certificate. The reply is the new one as PEM.
     Renew,
-    /// As `Renew`, with this address in place of the former one. An issuer of 0.1.3 closes the connection.
+    /// As `Renew`, with this address in place of the former one.
     RenewAt(NodeAddress),
 }
 

@@ -131,9 +131,7 @@ async fn renew_if_needed(node: &NodeHandle, issuer: &str, wanted: &WantedHosts) 
 /// Explains why a new address was not signed.
 fn explained(error: IssuerError) -> IssuerError {
     let IssuerError::Unavailable(why) = error else { return error };
-    IssuerError::Unavailable(format!(
-        "its new address is not signed: {why}; start the issuer, or upgrade it from 0.1.3"
-    ))
+    IssuerError::Unavailable(format!("its new address is not signed: {why}; start the issuer"))
 }
 
 /// Asks the issuer for a certificate. The issuer's address may have changed too, so this also looks for it among the

@@ -237,7 +237,7 @@ fn grant(
     let certificate = authority.sign_node(&name, CERTIFICATE_DAYS, &node.hosts, &node.public_key);
     let certificate = certificate.map_err(|error| invalid(error.to_string()))?;
     let mut token_files = BTreeMap::new();
-    for (setting, path) in [("resp.tokens", &config.resp_tokens), ("http.tokens", &config.http_access.tokens)] {
+    for (setting, path) in [("resp.tokens", &config.resp.tokens), ("http.tokens", &config.http_access.tokens)] {
         let Some(path) = path else { continue };
         let text = read(path)?;
         // The new node would not start with a wrong line, which may also hold a token in place of its hash.

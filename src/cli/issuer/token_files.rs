@@ -15,7 +15,7 @@ pub(crate) async fn prune(node: Arc<NodeHandle>) {
     loop {
         let (known, config) = (link.mesh_settings(), node.config());
         let is_own = |path: &&Path| config.issuer_address.is_some() && path.parent() == config.tls.files.cert.parent();
-        let files = [&config.resp_tokens, &config.http_access.tokens].into_iter().filter_map(Option::as_deref);
+        let files = [&config.resp.tokens, &config.http_access.tokens].into_iter().filter_map(Option::as_deref);
         for path in files.filter(is_own) {
             let (file, settings) = (path.to_owned(), known.settings.clone());
             if let Ok(Err(error)) = tokio::task::spawn_blocking(move || remove_revoked(&file, &settings)).await {

@@ -83,12 +83,6 @@ impl<'a> Batch<'a> {
         self
     }
 
-    /// Writes a value that expires after `ttl`.
-    #[deprecated(note = "`set(key, value).ttl(time)` reads better")]
-    pub fn set_ttl<F>(self, key: impl ToKey<F>, value: impl Into<Bytes>, ttl: Duration) -> Self {
-        self.add(key, Operation::Set { value: value.into(), ttl: operations::millis(ttl) })
-    }
-
     /// Deletes a value.
     pub fn delete<F>(self, key: impl ToKey<F>) -> Self {
         self.add(key, Operation::Delete)

@@ -6,9 +6,7 @@ use crate::profile::Deadline;
 use crate::{Error, ErrorKind, Mesh, NamespaceSettings};
 use bytes::Bytes;
 use meshwork_core::id::NamespaceId;
-use meshwork_core::wire::control::{
-    AnyReply, AnyRequest, ClientControl, ControlReply, SettingsReport, SettingsRequest,
-};
+use meshwork_core::wire::control::{ClientControl, ControlReply, SettingsReport};
 use std::{net::SocketAddr, time::Duration};
 
 impl Mesh {
@@ -62,7 +60,7 @@ impl Mesh {
     /// Puts a question to the program that runs the node at `address`, or any node. It needs the role admin.
     ///
     /// # Errors
-    /// No answer came in time. The kind is `Unsupported` if the node is older, or its program answers no questions.
+    /// No answer came in time. The kind is `Unsupported` if the node's program answers no questions.
     #[doc(hidden)]
     pub async fn inquire(
         &self,
@@ -101,17 +99,17 @@ impl Mesh {
     /// Sends a request about the mesh settings to the node at `address`, or to any node.
     ///
     /// # Errors
-    /// As `control`. The kind is `Unsupported` if the node's version has no mesh settings.
+    /// As `control`.
     #[doc(hidden)]
     pub async fn settings_request(
         &self,
         address: Option<SocketAddr>,
-        request: SettingsRequest,
+        request: ClientControl,
     ) -> Result<SettingsReport, Error> {
         let link = address.map(|address| self.shared.wanted(address));
-        match self.shared.any_control_call(AnyRequest::Settings(request), link).await? {
-            AnyReply::Settings(report) => Ok(*report),
-            AnyReply::Client(_) => Err(Error::new(ErrorKind::Unsupported, "the node answered something else")),
+        match self.shared.control_call(request, link).await? {
+            ControlReply::Settings(report) => Ok(*report),
+            _ => Err(Error::new(ErrorKind::Unsupported, "the node answered something else")),
         }
     }
 

@@ -211,7 +211,7 @@ impl Namespace {
     /// Asks the shard at `address` for its own replica of this key. This uses no quorum and changes nothing.
     ///
     /// # Errors
-    /// The node does not answer, or is too old for this request (`Unsupported`).
+    /// The node does not answer.
     pub async fn inspect_at<K: AsRef<[u8]>>(&self, address: SocketAddr, key: K) -> Result<Inspection, Error> {
         Ok(self.inspect_tier_at(address, key).await?.0)
     }

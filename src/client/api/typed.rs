@@ -9,7 +9,7 @@ use crate::api::operations::{self, NoValue, OpFuture, Options, common_options, m
 use crate::engine::call::Call;
 use crate::engine::decode;
 use crate::engine::op::Payload;
-use crate::{Codec, DeleteOutcome, Entry, Error, Key, Namespace, Set, SetOutcome, ToKey};
+use crate::{Codec, DeleteOutcome, Entry, Error, Key, Namespace, SetOutcome, ToKey};
 use bytes::Bytes;
 use meshwork_core::{
     value::Version,
@@ -133,15 +133,6 @@ impl<C: Codec> Typed<C> {
             options: Options::default(),
             never_empty: C::NEVER_EMPTY,
         }
-    }
-
-    /// Writes a value.
-    ///
-    /// # Errors
-    /// `Codec`, when the value has no encoding.
-    #[deprecated(note = "`put` needs no second `?`")]
-    pub fn set<K: AsRef<[u8]>>(&self, key: K, value: &C::Value) -> Result<Set<'static, K, Vec<u8>>, Error> {
-        Ok(self.namespace.set(key, C::encode(value)?))
     }
 
     /// Deletes a value and returns it, as [`Namespace::remove`](crate::Namespace::remove) does.

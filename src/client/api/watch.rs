@@ -84,7 +84,7 @@ impl Watch {
     /// cancel safe, for example in `select!`.
     ///
     /// # Errors
-    /// The namespace does not exist, this client may not read it, a node is too old to report changes, or too few nodes
+    /// The namespace does not exist, this client may not read it, or too few nodes
     /// answer.
     pub async fn next(&mut self) -> Result<Option<Change>, Error> {
         self.adapter.next().await

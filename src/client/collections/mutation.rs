@@ -14,7 +14,7 @@ use crate::net::pending::{Body, Response};
 use crate::{Bytes, Error, ErrorKind, Key, Namespace, ToKey};
 use meshwork_core::{
     value::{
-        Kind, Mutation, MutationOp, MutationResult, Query, StreamChange, Typed, Version,
+        Kind, Mutation, MutationOp, MutationResult, Query, StreamChange, Typed,
         large::{Page, assemble, is_large},
         mutation::is_query,
         stream::GroupChange,
@@ -38,18 +38,16 @@ pub(crate) struct Message {
     counted: u64,
     /// Whether it only reads.
     is_query: bool,
-    /// This edit is sent instead if the value would be too large.
-    if_full: Option<Box<Self>>,
 }
 
 impl Message {
     fn new(edit: &Mutation<'_>) -> Self {
         let is_query = matches!(edit.change, MutationOp::Query(_));
-        Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: full_count(edit), is_query, if_full: None }
+        Self { bytes: edit.encode(), new_ttl: Ttl::Default, counted: full_count(edit), is_query }
     }
 
     pub(crate) fn encoded(bytes: Vec<u8>) -> Self {
-        Self { is_query: is_query(&bytes), bytes, new_ttl: Ttl::Default, counted: 0, if_full: None }
+        Self { is_query: is_query(&bytes), bytes, new_ttl: Ttl::Default, counted: 0 }
     }
 }
 
@@ -116,11 +114,9 @@ impl MutationFuture<'_> {
                 .lend()
                 .about(Error::new(ErrorKind::Unknown, text).at(link.address).with_maybe_applied(true)));
         }
-        known.map(|known| (known, answer.worth)).ok_or_else(|| {
-            let text = "the node does not know counters and collections, and changed nothing";
-            let hint = "upgrade all nodes, then run `meshwork upgrade finalize`";
-            Error::new(ErrorKind::Unsupported, text).at(link.address).with_hint(hint)
-        })
+        known
+            .map(|known| (known, answer.worth))
+            .ok_or_else(|| Error::new(ErrorKind::Unsupported, "the node answered something else").at(link.address))
     }
 }
 
@@ -129,7 +125,7 @@ impl Namespace {
     /// large collection that is `MutationResult::Partial`. Concurrent calls on one key run in any order.
     ///
     /// # Errors
-    /// `WrongKind`: the key has a value of another kind. `Unsupported`: some nodes are of an older version.
+    /// `WrongKind`: the key has a value of another kind.
     #[doc(hidden)]
     pub async fn edit<K: AsRef<[u8]>>(
         &self,
@@ -239,7 +235,7 @@ impl Namespace {
         call
     }
 
-    async fn send(
+    pub(crate) async fn send(
         &self,
         key: &[u8],
         message: &Message,
@@ -248,24 +244,6 @@ impl Namespace {
         let mut call = self.mutation_call(key, &message.bytes, message.new_ttl, message.is_query);
         options.apply(&mut call);
         MutationFuture { call, counted: message.counted, is_query: message.is_query }.await
-    }
-
-    /// As `send`, with the version that a query has found. It is zero for a missing key.
-    pub(crate) async fn send_versioned(
-        &self,
-        key: &[u8],
-        message: &Message,
-        options: Options<'_>,
-    ) -> Result<(MutationResult, Version), Error> {
-        let mut call = self.mutation_call(key, &message.bytes, message.new_ttl, message.is_query);
-        options.apply(&mut call);
-        let outcome = (&mut call).await;
-        let version = match &outcome {
-            Ok((Response { body: Body::Value { version, .. }, .. }, _)) => *version,
-            Ok(_) | Err(_) => Version::ZERO,
-        };
-        let (result, _) = MutationFuture { call, counted: 0, is_query: message.is_query }.decode(outcome)?;
-        Ok((result, version))
     }
 
     /// A call that changes a value of this kind.
@@ -337,14 +315,6 @@ impl<'a, T> EditCall<'a, T> {
         Self { options: Options::default(), stage: Stage::New(namespace.clone(), Key::of(key), operation) }
     }
 
-    /// The same call, which sends `change` if the value would be too large.
-    pub(crate) fn if_full(mut self, kind: Kind, change: MutationOp<'_>) -> Self {
-        if let Stage::New(.., Operation::Edit(message, _)) = &mut self.stage {
-            message.if_full = Some(Box::new(Message::new(&Mutation { kind, change })));
-        }
-        self
-    }
-
     /// The same removal, which succeeds after a retry although its count may then be too low.
     pub(crate) fn with_inexact_count(mut self) -> Self {
         if let Stage::New(.., Operation::Edit(message, _)) = &mut self.stage {
@@ -364,15 +334,7 @@ impl<'a, T> EditCall<'a, T> {
 
 async fn run<T>(namespace: Namespace, key: Key, operation: Operation<T>, options: Options<'_>) -> Result<T, Error> {
     let done = match operation {
-        Operation::Edit(message, read) => {
-            let mut sent = namespace.send_all(key.as_ref(), &message, options).await;
-            if let (Err(error), Some(instead)) = (&sent, &message.if_full)
-                && *error.kind() == ErrorKind::TooLarge
-            {
-                sent = namespace.send_all(key.as_ref(), instead, options).await;
-            }
-            sent.and_then(read)
-        }
+        Operation::Edit(message, read) => namespace.send_all(key.as_ref(), &message, options).await.and_then(read),
         Operation::Whole(read) => {
             let mut get = namespace.get_entry(&key);
             options.apply(&mut get.call);

@@ -4,22 +4,18 @@
 //! *lost*, and its reader starts again or fails.
 
 use crate::api::operations::Options;
-use crate::collections::mutation::{Message, page, unexpected_reply};
-use crate::engine::call::Call;
-use crate::engine::op::Payload;
-use crate::net::pending::Body;
+use crate::collections::mutation::{Message, page};
 use crate::{Bytes, Error, ErrorKind, Namespace};
-use meshwork_core::time::Wall;
-use meshwork_core::transaction::remote::{read_result, read_step};
 use meshwork_core::value::large::{Page, PartQuery, SnapshotId, SnapshotQuery};
-use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed, Version};
-use meshwork_core::wire::Status;
+use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, Query, Typed};
 use std::hash::{BuildHasher, RandomState};
 
 /// The most names that one page asks for.
 const PAGE_NAMES: u32 = 10_000;
 /// How often a read starts again before it fails.
 const RESTARTS_MAX: u8 = 4;
+/// The first byte of a token.
+const TOKEN_FORMAT: u8 = 0;
 
 /// Where the state is.
 #[derive(Clone, Debug)]
@@ -28,11 +24,6 @@ enum Source {
     Flat(Bytes),
     /// In a snapshot at an owner.
     Owner(SnapshotId),
-    /// In a draft without changes, because the owner is of a version that keeps no other snapshots. It ends after a
-    /// pause of 100 ms, and only nodes and administrators may have one.
-    Draft(SnapshotId),
-    /// In the live collection, as long as that has this version.
-    Live(SnapshotId),
     Lost,
 }
 
@@ -55,7 +46,7 @@ impl std::fmt::Debug for Snapshot<'_> {
 
 fn lost() -> Error {
     let text = "the collection changed during a long read, and no owner has kept its earlier state";
-    let hint = "read it again from the start; if that fails too, finish a running upgrade or raise memory.limit";
+    let hint = "read it again from the start; if that fails too, raise memory.limit";
     Error::new(ErrorKind::Conflict, text).with_hint(hint)
 }
 
@@ -72,8 +63,7 @@ impl Namespace {
     /// Continues with the snapshot that has this `token`; `None` if the token is malformed.
     #[doc(hidden)]
     pub fn snapshot_of(&self, key: &[u8], kind: Kind, token: &[u8]) -> Option<Snapshot<'static>> {
-        let (is_draft, id) = token.split_first()?;
-        let source = if *is_draft == 1 { Source::Draft } else { Source::Owner }(SnapshotId::of(id)?);
+        let source = Source::Owner(SnapshotId::of(token.strip_prefix(&[TOKEN_FORMAT])?)?);
         Some(Snapshot { source, ..Snapshot::new(self, key, kind, Options::default()) })
     }
 }
@@ -101,8 +91,7 @@ impl<'a> Snapshot<'a> {
     /// Names this state, so that another process can continue with it. It is empty for a flat value.
     pub fn token(&self) -> Vec<u8> {
         match self.source {
-            Source::Owner(id) | Source::Live(id) => [vec![0], id.to_bytes()].concat(),
-            Source::Draft(id) => [vec![1], id.to_bytes()].concat(),
+            Source::Owner(id) => [vec![TOKEN_FORMAT], id.to_bytes()].concat(),
             Source::Flat(_) | Source::Lost => Vec::new(),
         }
     }
@@ -138,30 +127,19 @@ impl<'a> Snapshot<'a> {
     /// # Errors
     /// As `query`.
     pub async fn run(&mut self, query: &[u8]) -> Result<MutationResult, Error> {
-        loop {
-            self.source = match self.source {
-                Source::Flat(ref value) => {
-                    return match Typed::decode(value).zip(Mutation::decode(query)) {
-                        Some((flat, Mutation { change: MutationOp::Query(query), .. })) => Ok(query.answer(&flat)),
-                        _ => Err(Error::new(ErrorKind::Unsupported, "a page of a collection is malformed")),
-                    };
+        match self.source {
+            Source::Flat(ref value) => match Typed::decode(value).zip(Mutation::decode(query)) {
+                Some((flat, Mutation { change: MutationOp::Query(query), .. })) => Ok(query.answer(&flat)),
+                _ => Err(Error::new(ErrorKind::Unsupported, "a page of a collection is malformed")),
+            },
+            Source::Owner(id) => match self.ask(SnapshotQuery::Read(id, query)).await? {
+                MutationResult::OtherVersion => {
+                    self.source = Source::Lost;
+                    Err(lost())
                 }
-                Source::Owner(id) => match self.ask(PartQuery::Snapshot(SnapshotQuery::Read(id, query))).await {
-                    Ok((MutationResult::OtherVersion, _)) => Source::Lost,
-                    Err(error) if *error.kind() == ErrorKind::Unsupported => Source::Live(id),
-                    answered => return answered.map(|(result, _)| result),
-                },
-                Source::Draft(id) => match self.ask_draft(id, query, false).await? {
-                    Some((result, _)) => return Ok(result),
-                    None => Source::Live(id),
-                },
-                Source::Live(id) => match self.send(query.to_vec()).await {
-                    Ok((result, version)) if version == id.version && version != Version::ZERO => return Ok(result),
-                    Err(error) if *error.kind() != ErrorKind::WrongKind => return Err(error),
-                    Ok(_) | Err(_) => Source::Lost,
-                },
-                Source::Lost => return Err(lost()),
-            };
+                result => Ok(result),
+            },
+            Source::Lost => Err(lost()),
         }
     }
 
@@ -177,65 +155,18 @@ impl<'a> Snapshot<'a> {
     pub async fn close(self) {
         if let Source::Owner(id) = self.source {
             // After an error the lease ends the snapshot.
-            drop(self.ask(PartQuery::Snapshot(SnapshotQuery::Close(id.reader))).await);
+            drop(self.ask(SnapshotQuery::Close(id.reader)).await);
         }
     }
 
     async fn take(&self) -> Result<Source, Error> {
         let reader = RandomState::new().hash_one(()) | 1;
-        let answer = match self.ask(PartQuery::Snapshot(SnapshotQuery::Open(reader))).await {
-            Err(error) if *error.kind() == ErrorKind::Unsupported => return self.take_at_older_owner(reader).await,
-            answered => answered?.0,
-        };
-        let Page { value, next } = page(answer)?;
+        let Page { value, next } = page(self.ask(SnapshotQuery::Open(reader)).await?)?;
         Ok(SnapshotId::of(&next).map_or_else(|| Source::Flat(value.into()), Source::Owner))
     }
 
-    async fn take_at_older_owner(&self, reader: u64) -> Result<Source, Error> {
-        // A draft starts from the owner's own copy. This quorum read brings that copy up to date.
-        let (answer, version) = self.ask(PartQuery::Page { from: &[], most: 1 }).await?;
-        let Page { value, next } = page(answer)?;
-        if next.is_empty() {
-            return Ok(Source::Flat(value.into()));
-        }
-        let id = SnapshotId { reader, version, wall: Wall(0) + self.namespace.now() };
-        let count = Mutation { kind: self.kind, change: MutationOp::Query(Query::Count) }.encode();
-        match self.ask_draft(id, &count, true).await {
-            Ok(Some((_, false))) => Ok(Source::Draft(id)),
-            // The key was deleted or replaced after the read.
-            Ok(Some((MutationResult::Count(Some(0)), true)) | None) => Ok(Source::Lost),
-            // The draft has a later version, so no live collection can take its place.
-            Ok(Some((MutationResult::Count(_), true))) => {
-                Ok(Source::Draft(SnapshotId { version: Version::ZERO, ..id }))
-            }
-            Ok(Some((other, true))) => Err(unexpected_reply(&other)),
-            Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => Ok(Source::Live(id)),
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn ask(&self, query: PartQuery<'_>) -> Result<(MutationResult, Version), Error> {
-        self.send(Mutation { kind: self.kind, change: MutationOp::Query(Query::Part(query)) }.encode()).await
-    }
-
-    async fn send(&self, query: Vec<u8>) -> Result<(MutationResult, Version), Error> {
-        self.namespace.send_versioned(&self.key, &Message::encoded(query), self.options).await
-    }
-
-    /// The result, and whether the draft has another version than `id`. `None`: the owner has no such draft.
-    async fn ask_draft(
-        &self,
-        id: SnapshotId,
-        query: &[u8],
-        opens: bool,
-    ) -> Result<Option<(MutationResult, bool)>, Error> {
-        let step = Payload::Step(Bytes::from(read_step(id, query, opens)));
-        let mut call = Call::new(&self.namespace.shared, self.namespace.id, self.key.clone(), step);
-        self.options.apply(&mut call);
-        let (answer, _) = call.await.map_err(|error| error.with_maybe_applied(false))?;
-        Ok(match answer.body {
-            Body::Value { value, .. } if answer.status == Status::Ok => read_result(&value),
-            Body::Value { .. } | Body::Empty | Body::Written { .. } | Body::Text(_) | Body::Control(_) => None,
-        })
+    async fn ask(&self, query: SnapshotQuery<'_>) -> Result<MutationResult, Error> {
+        let query = Mutation { kind: self.kind, change: MutationOp::Query(Query::Part(PartQuery::Snapshot(query))) };
+        Ok(self.namespace.send(&self.key, &Message::encoded(query.encode()), self.options).await?.0)
     }
 }

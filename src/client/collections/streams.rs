@@ -110,20 +110,16 @@ impl Streams {
     /// Adds an entry with these fields, and returns its id.
     ///
     /// The stream grows until you `trim` it, or until it would be evicted. It then drops the entries that all groups
-    /// have confirmed. In a mesh without the feature `large-collections` it must fit `value_max`,
-    /// and then drops the oldest entries that all groups have confirmed. If there are none, the call fails with
-    /// `TooLarge`.
+    /// have confirmed.
     pub fn add<K: ToKey<F>, F, N: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         key: K,
         fields: impl IntoIterator<Item = (N, V)>,
     ) -> EditCall<'static, StreamId> {
         let pairs: Vec<(N, V)> = fields.into_iter().collect();
-        let add = |trim| {
-            let fields = pairs.iter().flat_map(|(name, value)| [name.as_ref(), value.as_ref()]).collect();
-            StreamChange::Add { id: NewId::Now, present: false, trim, fields }
-        };
-        let call = self.edit(key, add(None), |answer| match answer {
+        let fields = pairs.iter().flat_map(|(name, value)| [name.as_ref(), value.as_ref()]).collect();
+        let add = StreamChange::Add { id: NewId::Now, present: false, trim: None, fields };
+        let call = self.edit(key, add, |answer| match answer {
             MutationResult::Taken(ids) if let Some(id) = ids.first().and_then(|id| StreamId::of(id)) => Ok(id),
             other => Err(unexpected_reply(&other)),
         });
@@ -131,7 +127,7 @@ impl Streams {
             let error = Error::new(ErrorKind::Invalid, "an entry needs a field");
             return call.refused(error.with_hint("give at least one field with its value"));
         }
-        call.if_full(Kind::Stream, MutationOp::Stream(add(Some(Trim::Quarter { spent: true }))))
+        call
     }
 
     /// Up to `most` entries after an id, the oldest first. `StreamId::ZERO` is before all entries.

@@ -32,7 +32,7 @@ use meshwork_core::{
     retry,
     wire::{
         CarriedVote, Condition, Consistency, Op, ReadPurpose, Request, RequestOptions, Ttl,
-        control::{self, AnyReply, AnyRequest, ClientControl, ControlReply, InquiryRequest},
+        control::{self, ClientControl, ControlReply, InquiryRequest},
     },
 };
 use std::{
@@ -725,18 +725,6 @@ impl Shared {
         message: ClientControl,
         link: Option<Arc<Connection>>,
     ) -> Result<ControlReply, Error> {
-        match self.any_control_call(AnyRequest::Client(message), link).await? {
-            AnyReply::Client(reply) => Ok(reply),
-            AnyReply::Settings(_) => Err(Error::new(ErrorKind::Unsupported, "the node answered something else")),
-        }
-    }
-
-    /// As `control_call`, for any kind of request.
-    pub(crate) async fn any_control_call(
-        self: &Arc<Self>,
-        message: AnyRequest,
-        link: Option<Arc<Connection>>,
-    ) -> Result<AnyReply, Error> {
         let limit = self.profile.dial.saturating_add(self.profile.attempt_write);
         let call: Call<'_, [u8; 0], [u8; 0]> = match link {
             Some(link) => Call::to(self, link, Payload::Control(message), limit),
@@ -752,11 +740,11 @@ impl Shared {
         let (answer, link) = call.await?;
         match answer.body {
             Body::Control(reply) => match *reply {
-                AnyReply::Client(ControlReply::Refused { reason, denied }) => {
+                ControlReply::Refused { reason, denied } => {
                     let kind = if denied { ErrorKind::Denied } else { ErrorKind::Invalid };
                     Err(Error::new(kind, reason).at(link.address).after_attempts(1))
                 }
-                reply @ (AnyReply::Client(_) | AnyReply::Settings(_)) => Ok(reply),
+                reply => Ok(reply),
             },
             Body::Empty | Body::Value { .. } | Body::Written { .. } | Body::Text(_) => {
                 Err(Error::new(ErrorKind::Unsupported, "the node answered something else").at(link.address))

@@ -232,7 +232,6 @@ impl LentCall<'_, '_> {
             Some(Op::Transact { step }) => !step::takes_vote(step),
             op => matches!(op, Some(Op::Query { .. })),
         };
-        // Older nodes would read the vote as a trace context.
         if asks || !self.payload.is_guarded() || self.attempts > 0 || self.trace.is_on() {
             return None;
         }

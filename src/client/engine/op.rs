@@ -4,14 +4,11 @@ use meshwork_core::{
     id::KeyHash,
     retry,
     transaction::step,
-    wire::{
-        Condition, Op, ReadPurpose, Ttl,
-        control::{AnyRequest, ClientControl, SettingsRequest},
-    },
+    wire::{Condition, Op, ReadPurpose, Ttl, control::ClientControl},
 };
 
 /// The operation of a call.
-pub(crate) enum Payload<V, C = AnyRequest> {
+pub(crate) enum Payload<V, C = ClientControl> {
     Get(ReadPurpose),
     Put {
         value: V,
@@ -43,7 +40,7 @@ pub(crate) enum Payload<V, C = AnyRequest> {
 }
 
 /// A payload that borrows its value or its message.
-pub(crate) type LentPayload<'a> = Payload<&'a [u8], &'a AnyRequest>;
+pub(crate) type LentPayload<'a> = Payload<&'a [u8], &'a ClientControl>;
 
 impl<V: AsRef<[u8]>> Payload<V> {
     #[inline]
@@ -68,14 +65,15 @@ impl<'a> LentPayload<'a> {
         match self {
             Self::Get(_) | Self::Inspect | Self::List { .. } | Self::Inquiry(_) => false,
             Self::Put { .. } | Self::Mutation { .. } | Self::Delete { .. } | Self::Touch { .. } | Self::Step(_) => true,
-            Self::Control(AnyRequest::Settings(request)) => *request != SettingsRequest::SettingsRead,
-            Self::Control(AnyRequest::Client(message)) => matches!(
+            Self::Control(message) => matches!(
                 message,
                 ClientControl::NamespaceCreate(_)
                     | ClientControl::NamespaceChange { .. }
                     | ClientControl::NamespaceFlush(_)
                     | ClientControl::NamespaceDelete(_)
                     | ClientControl::Change(_)
+                    | ClientControl::SettingsChange(_)
+                    | ClientControl::FirstUse { .. }
             ),
         }
     }

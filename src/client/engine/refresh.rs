@@ -18,7 +18,7 @@ use crate::net::events::{LinkEvents, PendingEvents};
 use crate::net::pending::Body;
 use crate::{Error, ErrorKind};
 use meshwork_core::wire::{
-    control::{AnyReply, AnyRequest, ClientControl, ControlReply},
+    control::{ClientControl, ControlReply},
     hello::Routing,
 };
 use meshwork_transport::{IdentityWatch, WATCH_EVERY};
@@ -255,11 +255,11 @@ impl Shared {
         }
         let up: Vec<_> = self.connections().into_iter().filter(|link| link.is_up() && !link.avoided()).collect();
         let Some(link) = (!up.is_empty()).then(|| up[turn % up.len()].clone()) else { return };
-        let ask = Payload::Control(AnyRequest::Client(ClientControl::Routing));
+        let ask = Payload::Control(ClientControl::Routing);
         let call: Call<'_, [u8; 0], [u8; 0]> = Call::to(self, link, ask, call::CONTROL_LIMIT);
         if let Ok((answer, _)) = call.await
             && let Body::Control(reply) = answer.body
-            && let AnyReply::Client(ControlReply::Routing(Some(routing))) = *reply
+            && let ControlReply::Routing(Some(routing)) = *reply
         {
             let known = self.table.load().as_ref().as_ref().map_or(0, |table| table.name().epoch);
             if routing.layout.epoch >= known || self.cut_off.load(Ordering::Relaxed) {

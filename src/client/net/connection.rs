@@ -21,7 +21,7 @@ use meshwork_core::{
     wire::{
         Consistency, DecodeError, FrameType, Op, Reply, ReplyBody, Request,
         batch::{BatchReader, BatchWriter},
-        control::{self, AnyReply},
+        control::{self, ControlReply},
         frame::Decoder,
         local::{self, LocalSender},
         stop::StopNotice,
@@ -86,8 +86,8 @@ impl Batch for LocalBatch {
 
 /// The sending side of a link.
 pub(crate) enum Wire {
-    /// The batch has the requests that are not in the link's queue yet; `None` if the node knows no batches.
-    Quic(Link, Option<BatchWriter>),
+    /// The batch has the requests that are not in the link's queue yet.
+    Quic(Link, BatchWriter),
     Local {
         sender: Box<dyn LocalSender>,
         buffer: BytesMut,
@@ -96,10 +96,8 @@ pub(crate) enum Wire {
 
 /// Moves the open batch into the link's queue. The link's task notices if the link has ended.
 #[inline]
-fn finish_batch(link: &Link, batch: &mut Option<BatchWriter>) {
-    if let Some(batch) = batch.as_mut().filter(|batch| !batch.is_empty())
-        && link.frame(|out| batch.finish(out)).is_err()
-    {
+fn finish_batch(link: &Link, batch: &mut BatchWriter) {
+    if !batch.is_empty() && link.frame(|out| batch.finish(out)).is_err() {
         batch.clear();
     }
 }
@@ -119,7 +117,7 @@ pub(crate) struct Outgoing<'a, F> {
 }
 
 impl Wire {
-    /// Queues an `Inspect` of an arbitrary key: the cheapest request that nodes of every version answer.
+    /// Queues an `Inspect` of an arbitrary key: the cheapest request that a node answers.
     fn probe(&mut self) {
         let (namespace, consistency) = (NamespaceId::of("default"), Consistency::default());
         let request = Request {
@@ -288,9 +286,8 @@ impl Connection {
                     return Err(SubmitError::Full);
                 }
                 let request_id = state.pending.wait(waker.clone(), due);
-                let is_batched =
-                    batch.as_mut().zip(request).is_some_and(|(batch, it)| batch.push_request(request_id.0, it));
-                if !is_batched || batch.as_ref().is_some_and(BatchWriter::is_full) {
+                let is_batched = request.is_some_and(|it| batch.push_request(request_id.0, it));
+                if !is_batched || batch.is_full() {
                     finish_batch(link, batch);
                 }
                 if !is_batched && let Err(error) = link.frame(|out| encode(out, request_id.0)) {
@@ -639,7 +636,7 @@ impl State {
                 if !self.pending.awaits(request_id) {
                     return Ok(());
                 }
-                match control::decode::<AnyReply>(id, &mut decoder) {
+                match control::decode::<ControlReply>(id, &mut decoder) {
                     Ok(reply) => Ok(Response {
                         status: meshwork_core::wire::Status::Ok,
                         maybe_applied: false,

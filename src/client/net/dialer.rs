@@ -15,7 +15,7 @@ use crate::net::runtime;
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use meshwork_core::{
-    features::Feature,
+    features::BASELINE_STEP,
     id::ClusterId,
     time::Wall,
     wire::{
@@ -153,6 +153,10 @@ impl Dialer {
             .await
             .map_err(|error| link_error(&error).at(address))?;
         match HelloReply::from_bytes(&parts.hello) {
+            Ok(HelloReply::Welcome(welcome)) if !welcome.node.features.known().has_baseline() => {
+                let error = Error::new(ErrorKind::Unsupported, "the mesh runs a version before 0.1.4");
+                Err(error.at(address).with_hint(BASELINE_STEP))
+            }
             Ok(HelloReply::Welcome(welcome)) if welcome.protocol == PROTOCOL => Ok((parts, welcome)),
             Ok(HelloReply::Welcome(welcome)) => {
                 let text = format!("the node speaks protocol {}, this client {PROTOCOL}", welcome.protocol);
@@ -180,23 +184,14 @@ impl Dialer {
 fn link_error(error: &LinkError) -> Error {
     let kind = match error {
         LinkError::Refused(_) | LinkError::RefusedByPeer(_) => ErrorKind::Tls,
-        LinkError::Dial { .. }
-        | LinkError::TimedOut(_)
-        | LinkError::ClosedByPeer { .. }
-        | LinkError::Busy
-        | LinkError::Closed
-        | LinkError::Reset
-        | LinkError::Transport(_)
-        | LinkError::Frame(_)
-        | LinkError::Opening(_) => ErrorKind::Connect,
+        _ => ErrorKind::Connect,
     };
     Error::new(kind, error.to_string())
 }
 
 async fn serve_remote(connection: &Arc<Connection>, parts: Established, welcome: Welcome, dialer: &Dialer) -> Error {
     let Established { link, mut small, mut bulk, .. } = parts;
-    let batch = welcome.node.features.known().has(Feature::Batches).then(BatchWriter::default);
-    connection.establish(Wire::Quic(link.clone(), batch), welcome.node.node, dialer.clock.now());
+    connection.establish(Wire::Quic(link.clone(), BatchWriter::default()), welcome.node.node, dialer.clock.now());
     dialer.time.set(welcome.wall);
     dialer.events.welcomed(&welcome);
     let cause = OnceLock::new();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use meshwork_core::{
     time::Wall,
     value::Version,
-    wire::{QuorumInfo, Status, control::AnyReply},
+    wire::{QuorumInfo, Status, control::ControlReply},
 };
 use std::{
     sync::Arc,
@@ -59,7 +59,7 @@ pub(crate) enum Body {
     Value { version: Version, expires_at: Option<Wall>, value: Bytes },
     Written { version: Version },
     Text(Box<str>),
-    Control(Box<AnyReply>),
+    Control(Box<ControlReply>),
 }
 
 /// Why there is no answer on this link.

@@ -352,12 +352,7 @@ impl State {
             ClientControl::NamespaceFlush(name) => self.namespaces.flush(&name, mark).map(ControlReply::Emptied),
             ClientControl::NamespaceDelete(name) => self.namespaces.delete(&name, mark).map(ControlReply::Emptied),
             ClientControl::RegionList => return ControlReply::Regions(Vec::new()),
-            ClientControl::Status
-            | ClientControl::RegionChange(_)
-            | ClientControl::Owners { .. }
-            | ClientControl::Plan
-            | ClientControl::Traffic
-            | ClientControl::Change(_) => {
+            _ => {
                 let reason = "a mesh in memory has no nodes to ask about: use one made by `meshwork dev`".to_owned();
                 return ControlReply::Refused { reason, denied: false };
             }

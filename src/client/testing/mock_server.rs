@@ -75,7 +75,7 @@ impl Store {
         let mut entries = self.entries.lock().unwrap();
         let found = entries.get(request.key).cloned();
         let need = self.need.load(Ordering::SeqCst);
-        let worth = QuorumInfo { acks: need, epoch: 1, ..QuorumInfo::default() };
+        let worth = votes(need);
         let mut reply = |status, body| Reply { id: request.id, status, maybe_applied: false, worth, body }.encode(out);
         let met = |condition| match (condition, &found) {
             (Condition::Always, _) | (Condition::IfAbsent, None) => true,
@@ -430,7 +430,7 @@ impl LocalLink for FakeLocal {
         let entries = self.store.entries.lock().unwrap();
         let Some((version, value)) = entries.get(key).filter(|_| self.alone) else { return false };
         let entry = Entry { version: *version, expires_at: None, hold_until: None, body: Value::Value(value) };
-        found(&entry, QuorumInfo { acks: 1, epoch: 1, ..QuorumInfo::default() });
+        found(&entry, votes(1));
         true
     }
 
@@ -488,4 +488,10 @@ pub(crate) async fn until(what: &str, mut reached: impl FnMut() -> bool) {
         waited += 1;
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+fn votes(acks: u8) -> QuorumInfo {
+    let mut info = QuorumInfo::default();
+    (info.acks, info.epoch) = (acks, 1);
+    info
 }

@@ -20,7 +20,6 @@ use std::{
 mod collections;
 mod direct_reads;
 mod faults;
-mod former_names;
 mod get_or_load;
 mod links;
 mod near_cache;
@@ -445,9 +444,7 @@ async fn a_node_in_this_process_answers_without_sockets_and_in_batches() {
     }
     assert!(local.batches() < 32, "512 requests went in {} batches", local.batches());
     let users = mesh.namespace("users").typed::<crate::MsgPack<(u32, String)>>();
-    #[expect(deprecated, reason = "programs that use it keep working")]
-    let set = users.set("1", &(1, "Ada".to_owned())).unwrap();
-    set.await.unwrap();
+    users.put("1", &(1, "Ada".to_owned())).await.unwrap();
     assert_eq!(users.get("1").await.unwrap().unwrap().1, "Ada");
     assert_eq!(kind(mesh.namespace("users").typed::<crate::Json<u32>>().get("1").await), ErrorKind::Codec);
 }
@@ -486,7 +483,7 @@ async fn a_collection_edit_runs_on_the_callers_thread_unless_the_node_is_busy() 
     let (counters, sent) = (mesh.counters("default"), local.batches());
     for (busy, batches) in [(0, sent), (1, sent + 1)] {
         local.busy.store(busy, Ordering::SeqCst);
-        // The mock answers like a node that has no counters.
+        // The mock has no counters.
         assert_eq!(kind(counters.add("n", 1).await), ErrorKind::Unsupported);
         assert_eq!(local.batches(), batches);
     }

@@ -204,7 +204,7 @@ fn store_patch(cx: &mut Context, slot: NamespaceSlot, sent: &SentEntry<'_>) -> R
 }
 
 fn store_import(cx: &mut Context, slot: NamespaceSlot, form: ImportForm, sent: &SentEntry<'_>) -> Replicated {
-    let outcome = cx.apply_import(sent.from.node, slot, sent.key, (form, sent.entry), sent.header.hlc);
+    let outcome = cx.apply_import(slot, sent.key, (form, sent.entry), sent.header.hlc);
     if !cx.replica.has_exports() {
         cx.replica.note_if_newer(slot, sent.key, sent.entry.version);
     }

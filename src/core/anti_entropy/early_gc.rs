@@ -16,7 +16,6 @@ use super::rounds::{is_shared, send_exchange};
 use super::tombstone_gc::{ITEM_BYTES, ITEMS_MAX};
 use super::{AntiEntropy, HeldByRegions};
 use crate::context::Context;
-use crate::features::Feature;
 use crate::id::PartitionId;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
@@ -144,7 +143,7 @@ impl AntiEntropy {
     /// Begins a pass if there is much garbage and all members are up.
     fn ask_for_horizons(&mut self, cx: &mut Context, view: &View, out: &mut dyn ShardOutbox) {
         self.early.due = cx.now.mono + PAUSE / 2;
-        if !cx.replica.has_much_garbage() || !view.all_know(Feature::EarlyCollection) {
+        if !cx.replica.has_much_garbage() {
             return;
         }
         let mut waiting = BTreeSet::new();

@@ -2,8 +2,7 @@
 
 use super::incomplete::Loss;
 use super::{Context, Source};
-use crate::features::Feature;
-use crate::id::{ActorId, NodeId};
+use crate::id::ActorId;
 use crate::limits::REPAIR_END_MARGIN;
 use crate::storage::{Lookup, NamespaceSlot};
 use crate::time::Wall;
@@ -16,7 +15,6 @@ impl Context {
     /// Applies an item of another region at an owner. `Applied` means that it has changed this copy.
     pub(crate) fn apply_import(
         &mut self,
-        importer: NodeId,
         slot: NamespaceSlot,
         key: &KeyRef<'_>,
         (form, entry): (ImportForm, &Entry<'_>),
@@ -45,7 +43,6 @@ impl Context {
             || self.replica.may_have_forgotten(slot, key, (entry.version, entry.is_lasting()), watermark).is_some();
         let is_covered = known.is_some_and(|(version, _)| covers(version, entry.version));
         let end = entry.expires_at.map(|at| at.max(entry.hold_until.unwrap_or_default()));
-        let knows_causes = self.view.members.iter().any(|it| it.node == importer && it.knows(Feature::RetiredFlushes));
         // A ghost shows that a newer write has replaced the entry. A watermark may be the version of another key.
         let is_below_watermark = is_forgotten
             && ghost.is_none_or(|ghost| wins(entry.version, ghost))
@@ -59,7 +56,7 @@ impl Context {
         let is_kept = may_merge && held.is_some_and(|held| rules.is_some_and(|rules| !rules.may_evict(&held)));
         let may_evict = rules.is_some_and(|rules| rules.may_evict(entry)) && !is_kept;
         match form {
-            _ if is_below_watermark && knows_causes => Replicated::Refused(Refusal::BelowWatermark),
+            _ if is_below_watermark => Replicated::Refused(Refusal::BelowWatermark),
             // This copy would drop the entry before the other region confirms its echo, and that region would do the
             // same. So they would exchange it forever. It replaces nothing here.
             _ if known.is_none() && end.is_some_and(|end| end < self.wall() - REPAIR_END_MARGIN) => unchanged,
@@ -81,8 +78,8 @@ impl Context {
             }
             // The other region evicts the entry, and this one may not. A tombstone would clear the elements of a typed
             // value everywhere, so only a string is deleted.
-            ImportForm::Invalidation if may_merge && knows_causes => Replicated::Refused(Refusal::NotEvictable),
-            ImportForm::Invalidation if known.is_none() || may_merge => unchanged,
+            ImportForm::Invalidation if may_merge => Replicated::Refused(Refusal::NotEvictable),
+            ImportForm::Invalidation if known.is_none() => unchanged,
             ImportForm::Invalidation => {
                 let version = Version { actor: ActorId(entry.version.actor.0.saturating_sub(1)), ..entry.version };
                 self.accept(

@@ -23,7 +23,7 @@ pub(crate) enum Loss {
 }
 
 impl Loss {
-    /// The answer to another coordinator's read. Older nodes take it as any refusal.
+    /// The answer to another coordinator's read.
     pub(crate) fn refusal(self) -> Refusal {
         match self {
             Self::Damage => Refusal::NotStored,

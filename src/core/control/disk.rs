@@ -55,7 +55,7 @@ struct Stored {
     node: NodeId,
     life: Hlc,
     meta: Meta,
-    /// An older version drops this field when it stores, so the next process resyncs.
+    /// Without it the next process resyncs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     whole: Option<CompleteCopies>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -64,6 +64,13 @@ struct Stored {
     reset_for: Option<LayoutName>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reset: Option<PendingReset>,
+}
+
+/// A stored state with other features.
+#[cfg(test)]
+pub(crate) fn with_features(bytes: &[u8], features: crate::features::Features) -> Vec<u8> {
+    let stored: Stored = rmp_serde::from_slice(bytes).expect("a node has stored it");
+    rmp_serde::to_vec_named(&Stored { meta: Meta { features, ..stored.meta }, ..stored }).expect("it was encoded")
 }
 
 /// The facts that a node stores about its own data.

@@ -137,7 +137,7 @@ impl ClockWatch {
     /// The answer of `peer` to the ping `nonce`.
     pub fn on_pong(&mut self, peer: NodeId, nonce: u64, report: ClockReport, now: Now) {
         self.peers.on_pong(peer, nonce, report, now);
-        if report.trust >= Some(Trust::Shared.to_wire()) {
+        if report.trust >= Trust::Shared.to_wire() {
             self.offered_at = Some(now.mono);
         }
     }
@@ -153,7 +153,7 @@ impl ClockWatch {
             Some(time) => (time.wall(now.mono), self.trust),
             None => (self.least(now), Trust::None),
         };
-        PeerControl::Pong { nonce, wall, machine: Some(now.wall), trust: Some(trust.to_wire()), life }
+        PeerControl::Pong { nonce, wall, machine: now.wall, trust: trust.to_wire(), life }
     }
 
     /// Takes the time in a peer's ping. If it is far ahead, the machines' clocks may just have been corrected, so this
@@ -253,7 +253,7 @@ impl ClockWatch {
             return None;
         } else {
             let own = OffsetRange::exactly(offset_of(Now { wall: self.least(at), ..at }));
-            // Each node's lower bound of mesh time. An older version reports its time instead.
+            // Each node's lower bound of mesh time.
             let all: Vec<OffsetRange> = self.peers.fresh(now).map(|sample| sample.time).chain([own]).collect();
             let everybody = upper(all.clone()).map_or(own.least, OffsetRange::middle);
             if let Some(walls) = self.agreed(machine, 2, now) {
@@ -262,9 +262,7 @@ impl ClockWatch {
             } else if presence.alone && (waited || presence.members == 1) {
                 (own.least, Trust::Own)
             } else if waited {
-                // An older version does not report its trust, and may have been serving for a long time.
-                let older = self.peers.fresh(now).filter(|sample| sample.trust.is_none()).map(|sample| sample.time);
-                (upper(older.collect()).map_or(everybody, OffsetRange::middle), Trust::Own)
+                (everybody, Trust::Own)
             } else {
                 return None;
             }
@@ -289,7 +287,7 @@ impl ClockWatch {
         for sample in self.peers.fresh(now) {
             if Duration::from_millis(own.abs_diff(sample.time.middle())) <= CLOCK_FENCE {
                 self.is_guess = false;
-                if sample.trust >= Some(Trust::Own) {
+                if sample.trust >= Trust::Own {
                     self.trust = Trust::Shared;
                 }
             }
@@ -342,7 +340,7 @@ impl ClockWatch {
     /// The times with the highest trust; `own` is this node's time, if it has one.
     fn trusted(&self, own: Option<i64>, now: Mono) -> Vec<OffsetRange> {
         let own = own.map(|own| (self.trust, OffsetRange::exactly(own)));
-        let report = self.peers.fresh(now).filter_map(|sample| Some((sample.trust?, sample.time)));
+        let report = self.peers.fresh(now).map(|sample| (sample.trust, sample.time));
         let known: Vec<(Trust, OffsetRange)> = report.chain(own).filter(|(trust, _)| *trust > Trust::None).collect();
         let most = known.iter().map(|(trust, _)| *trust).max();
         known.into_iter().filter(|(trust, _)| Some(*trust) == most).map(|(_, time)| time).collect()

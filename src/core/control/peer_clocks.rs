@@ -80,10 +80,10 @@ impl Trust {
 pub struct ClockReport {
     /// The peer's mesh time, or a lower bound of it while the peer waits for one.
     pub wall: Wall,
-    /// The clock of its machine. An older version omits it, and fences itself if the two clocks differ.
-    pub machine: Option<Wall>,
-    /// The `Trust` of its time. An older version omits it.
-    pub trust: Option<u8>,
+    /// The clock of its machine.
+    pub machine: Wall,
+    /// The `Trust` of its time.
+    pub trust: u8,
 }
 
 /// One peer's clocks.
@@ -91,7 +91,7 @@ pub struct ClockReport {
 pub(super) struct Sample {
     pub(super) time: OffsetRange,
     pub(super) machine: OffsetRange,
-    pub(super) trust: Option<Trust>,
+    pub(super) trust: Trust,
     pub(super) at: Mono,
 }
 
@@ -138,8 +138,8 @@ impl PeerClocks {
             OffsetRange { least, most: least.saturating_add(i64::try_from(round_trip.as_millis()).unwrap_or(i64::MAX)) }
         };
         let time = reading(report.wall);
-        let machine = report.machine.map_or(time, reading);
-        let sample = Sample { time, machine, trust: report.trust.map(Trust::of_wire), at: now.mono };
+        let machine = reading(report.machine);
+        let sample = Sample { time, machine, trust: Trust::of_wire(report.trust), at: now.mono };
         self.samples.insert(peer, sample);
         self.recent.retain(|(other, _)| *other != peer);
         self.recent.drain(..(self.recent.len() + 1).saturating_sub(RECENT_MAX));
@@ -175,14 +175,14 @@ mod tests {
     fn a_peers_clock_was_read_between_ping_and_pong() {
         let mut peers = PeerClocks::default();
         let nonce = peers.on_ping(NodeId(1), at(0).mono);
-        let report = ClockReport { wall: Wall(1_000_035), machine: Some(Wall(2_000_000)), trust: Some(9) };
+        let report = ClockReport { wall: Wall(1_000_035), machine: Wall(2_000_000), trust: 9 };
         peers.on_pong(NodeId(1), nonce + 1, report, at(10));
         assert!(peers.of(NodeId(1)).is_none(), "that was no answer to the newest ping");
         peers.on_pong(NodeId(1), nonce, report, at(30));
         let sample = peers.of(NodeId(1)).unwrap();
         assert_eq!(sample.time, OffsetRange { least: 1_000_005, most: 1_000_035 });
         assert_eq!((sample.time.middle(), sample.time.error()), (1_000_020, 15));
-        assert_eq!((sample.machine.least, sample.trust), (1_999_970, Some(Trust::Shared)));
+        assert_eq!((sample.machine.least, sample.trust), (1_999_970, Trust::Shared));
         assert_eq!((peers.fresh(at(10_030).mono).count(), peers.fresh(at(10_031).mono).count()), (1, 0));
     }
 
@@ -193,7 +193,7 @@ mod tests {
         assert!(peers.newly_silent(at(1_500).mono).is_empty());
         assert_eq!(peers.newly_silent(at(2_000).mono), [NodeId(1)]);
         assert!(peers.newly_silent(at(2_000).mono).is_empty());
-        peers.on_pong(NodeId(1), nonce, ClockReport { wall: Wall(5), machine: None, trust: None }, at(2_100));
+        peers.on_pong(NodeId(1), nonce, ClockReport { wall: Wall(5), machine: Wall(5), trust: 0 }, at(2_100));
         let late = peers.on_ping(NodeId(1), at(3_000).mono);
         assert!(late > nonce);
         assert_eq!(peers.newly_silent(at(4_000).mono), [NodeId(1)]);

@@ -2,7 +2,6 @@
 //! stamps.
 //!
 //! - `items`: the state as a set of hashed items, and the changes that a peer lacks
-//! - `whole`: the digests of older versions
 //!
 //! The state is merged part by part, roles first. A conflict of two layouts is resolved from the merged roles
 //! (`ring::transition`). Only the roles of `next_layout::due` count there, because a new node has a role long before it
@@ -15,9 +14,6 @@
 //! for a member of an active layout. A live node that loses its role this way declares it again.
 
 mod items;
-mod whole;
-
-pub use whole::WholeDigests;
 
 use super::next_layout;
 use crate::{
@@ -36,7 +32,7 @@ use crate::{
         healing::{FirstFinalize, HealingState, NodeReport},
     },
 };
-use std::{cell::OnceCell, cmp::Ordering, collections::BTreeMap, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 /// Equal states have equal digests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,7 +62,6 @@ pub struct Replicated {
     hashes: Arc<[u64]>,
     stages: PackedStages,
     digest: Digest,
-    whole_digests: OnceCell<WholeDigests>,
 }
 
 impl Replicated {
@@ -87,7 +82,6 @@ impl Replicated {
             hashes: Arc::default(),
             stages: LayoutHistory::new().packed_stages(),
             digest: Digest::default(),
-            whole_digests: OnceCell::new(),
         };
         state.reindex();
         state
@@ -156,7 +150,7 @@ impl Replicated {
         self.digest
     }
 
-    /// The state in its wire format.
+    /// The state in the format of the disk.
     pub fn meta(&self) -> Meta {
         Meta {
             roles: self.roles.clone(),
@@ -165,9 +159,9 @@ impl Replicated {
             n: self.n,
             partitions: self.partitions,
             lives: self.lives.clone(),
-            features: Some(self.features.clone()),
+            features: self.features.clone(),
             regions: (*self.regions).clone(),
-            healing: Some(self.healing.clone()),
+            healing: self.healing.clone(),
             settings: (*self.settings).clone(),
         }
     }
@@ -292,7 +286,7 @@ impl Replicated {
         if regions.join(&theirs.regions) {
             self.regions = Arc::new(regions);
         }
-        may_forget |= self.features.forget(theirs.features.as_ref().map_or(forgotten, Features::forgotten));
+        may_forget |= self.features.forget(theirs.features.forgotten());
         if may_forget && (self.forget_removed() || self.features.forgotten() > forgotten) {
             self.drop_items_without_role();
         }
@@ -302,16 +296,13 @@ impl Replicated {
             let known = self.lives.entry(*node).or_default();
             *known = (*known).max(*life);
         }
-        if let Some(features) = &theirs.features {
-            self.features.join(features, has_role);
-        }
-        if let Some(healing) = &theirs.healing {
-            let is_older = was_founded && self.healing.first_finalize == FirstFinalize::NotDue;
-            self.healing.join(healing, has_role);
-            // A node that has missed this mesh has founded another. That must not end the time for a rollback.
-            if is_older && self.healing.first_finalize == FirstFinalize::Due {
-                self.healing.first_finalize = FirstFinalize::Done;
-            }
+        self.features.join(&theirs.features, has_role);
+        let is_older = was_founded && self.healing.first_finalize == FirstFinalize::NotDue
+            || layouts.current().is_some() && theirs.healing.first_finalize == FirstFinalize::NotDue;
+        self.healing.join(&theirs.healing, has_role);
+        // A node that has missed an older mesh has founded another. That must not end the time for a rollback.
+        if is_older && self.healing.first_finalize == FirstFinalize::Due {
+            self.healing.first_finalize = FirstFinalize::Done;
         }
         if !theirs.settings.is_empty() {
             let mut settings = (*self.settings).clone();
@@ -329,8 +320,7 @@ impl Replicated {
     /// Merges a peer's roles, except roles that one side has forgotten.
     fn join_roles(&mut self, theirs: &Meta, layouts: &LayoutHistory, has_role: impl Fn(NodeId) -> bool) -> bool {
         let forgotten = self.features.forgotten();
-        // A node without features forgets nothing. It is new to this mesh, or no node of the mesh has features.
-        let their_forgotten = theirs.features.as_ref().map_or(forgotten, Features::forgotten);
+        let their_forgotten = theirs.features.forgotten();
         let is_member = |node| self.layouts.has_member(node) || layouts.has_member(node);
         match forgotten.cmp(&their_forgotten) {
             Ordering::Equal => self.roles.join(&theirs.roles),
@@ -422,7 +412,6 @@ impl Replicated {
     fn repack_stages(&mut self) {
         self.stages = self.layouts.packed_stages();
         self.digest.stages = self.stages.digest();
-        self.whole_digests.take();
     }
 }
 
@@ -529,7 +518,7 @@ mod tests {
         let (before_a, before_b) = (a.meta(), b.meta());
         assert_ne!(a.digest(), b.digest());
         assert_eq!((a.join(&before_b), b.join(&before_a)), (Ok(true), Ok(true)));
-        assert_eq!((a.digest(), WholeDigests::of(&a.meta())), (b.digest(), b.whole_digests()));
+        assert_eq!(a.digest(), b.digest());
         assert_eq!(a.join(&before_b), Ok(false));
     }
 }

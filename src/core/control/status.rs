@@ -295,11 +295,11 @@ impl NodeFacts<'_> {
             },
             disk: None,
             certificate_expires: None,
-            upgrade: Some(self.upgrade()),
-            durations: None,
-            hints_for: None,
-            namespaces: None,
-            round_trips: None,
+            upgrade: self.upgrade(),
+            durations: Default::default(),
+            hints_for: Vec::new(),
+            namespaces: Vec::new(),
+            round_trips: Vec::new(),
             regions: Vec::new(),
         }
     }

@@ -17,7 +17,6 @@ use crate::context::gate::{LockPassage, Passage};
 use crate::context::incomplete::Loss;
 use crate::context::ledger::Account;
 use crate::context::routes::Route;
-use crate::features::Feature;
 use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId};
 use crate::intent::{Classified, Intent, Replacement};
 use crate::origin::Origin;
@@ -27,7 +26,7 @@ use crate::replica::NamespaceRules;
 use crate::storage::{Full, RECORD_SHARE};
 use crate::time::Mono;
 use crate::transaction::step::Step;
-use crate::value::mutation::{feature_of, is_delta, is_for_collection};
+use crate::value::mutation::{is_delta, is_for_collection};
 use crate::value::{Hlc, Version};
 use crate::wire::client::{Condition, Reply, ReplyBody, Request, Status, Ttl};
 use crate::wire::peer::KeyRef;
@@ -263,7 +262,6 @@ impl Coordinator {
         if is_delta(mutation) {
             return Err(refused(Status::Invalid, "only a transaction may send a delta"));
         }
-        self.may_use(cx, feature_of(mutation))?;
         check_owner(cx, route)?;
         Ok(ConditionalWrite::new(ConditionalOp::Mutate { mutation: mutation.into(), new_ttl }, Condition::Always))
     }
@@ -373,11 +371,7 @@ pub(super) fn validate(
     let bytes = request.op.payload_bytes();
     let is_checked_later = || match classified.intent {
         // A large collection limits each element instead.
-        Intent::Mutate { mutation, .. } => {
-            cx.view.is_on(Feature::LargeCollections)
-                && is_for_collection(mutation)
-                && bytes <= limits::VALUE_BYTES_MAX as usize
-        }
+        Intent::Mutate { mutation, .. } => is_for_collection(mutation) && bytes <= limits::VALUE_BYTES_MAX as usize,
         // A draft has checked the size of its value.
         intent => matches!(intent, Intent::Step(..)),
     };

@@ -15,16 +15,14 @@ use super::transactions::batch_log::BatchLog;
 use super::transactions::forwarded_lock::ForwardedLock;
 use crate::context::Context;
 use crate::context::send_windows::WindowKind;
-use crate::features::Feature;
 use crate::id::{KeyHash, NodeId};
 use crate::intent::{Classified, Intent};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::time::{Mono, Wall};
 use crate::transaction::step;
-use crate::view::View;
 use crate::wire::carried_vote::CarriedVote;
-use crate::wire::client::{Op, Reply, Request, Status};
+use crate::wire::client::{Reply, Request, Status};
 use crate::wire::peer::PeerMessage;
 use crate::{limits, retry};
 use std::time::Duration;
@@ -48,12 +46,6 @@ pub(super) struct Forwarded {
     pub(super) waits_until: Mono,
 }
 
-/// Whether `member` understands a request that needs this feature.
-#[inline]
-fn knows(view: &View, member: u16, feature: Option<Feature>) -> bool {
-    feature.is_none_or(|feature| view.members.get(usize::from(member)).is_some_and(|known| known.knows(feature)))
-}
-
 /// Chooses a reachable owner, in this zone if possible. `near_turn` selects among the owners in this zone, and
 /// `far_turn` among the others. A sloppy request may go to a fallback.
 fn choose(
@@ -61,13 +53,10 @@ fn choose(
     subject: &RequestKey,
     (near_turn, far_turn): (usize, usize),
     from: Option<NodeId>,
-    feature: Option<Feature>,
 ) -> Option<u16> {
     let (view, now) = (&*cx.view, cx.now.mono);
     let owners = view.owners(subject.partition, subject.copies).0;
-    let may_ask = |member: &u16| {
-        knows(view, *member, feature) && Some(view.members[usize::from(*member)].node) != from && cx.reachable(*member)
-    };
+    let may_ask = |member: &u16| Some(view.members[usize::from(*member)].node) != from && cx.reachable(*member);
     let live = owners.iter().copied().filter(may_ask);
     let is_any_willing = live.clone().any(|owner| !cx.peers.refuses(owner, now));
     let live = live.filter(|owner| !is_any_willing || !cx.peers.refuses(*owner, now));
@@ -75,12 +64,12 @@ fn choose(
     let near = near.clone().nth(near_turn % near.count().max(1));
     near.or_else(|| live.clone().nth(far_turn % live.clone().count().max(1)))
         .or_else(|| view.fallbacks(subject.partition, owners.len()).take_while(|_| !subject.strict).find(may_ask))
-        .or_else(|| owners.iter().copied().find(|owner| knows(view, *owner, feature) && cx.follows(*owner)))
+        .or_else(|| owners.iter().copied().find(|owner| cx.follows(*owner)))
 }
 
 /// The member to which this node would forward a plain write of a client in its process.
 pub(super) fn likely_coordinator(cx: &Context, subject: &RequestKey) -> Option<u16> {
-    choose(cx, subject, (0, 0), None, None)
+    choose(cx, subject, (0, 0), None)
 }
 
 impl Coordinator {
@@ -92,7 +81,7 @@ impl Coordinator {
         if self.hot_keys.read(hash, self.remote_reads) { usize::try_from(self.remote_reads).unwrap_or(0) } else { 0 }
     }
 
-    /// Sends a request to another coordinator: to `first`, if that knows its operation.
+    /// Sends a request to another coordinator: to `first`, if it is given.
     pub(super) fn forward(
         &mut self,
         cx: &mut Context,
@@ -120,13 +109,7 @@ impl Coordinator {
                 (0, 0)
             }
         };
-        let feature = request.feature();
-        if !cx.view.owners(subject.partition, subject.copies).0.iter().any(|owner| knows(&cx.view, *owner, feature)) {
-            let message = "the nodes that own the key run a version without this operation: upgrade them";
-            return Err(refused(Status::Unsupported, message));
-        }
-        let first = first.filter(|first| knows(&cx.view, *first, feature));
-        let Some(to) = first.or_else(|| choose(cx, &subject, turns, from, feature)) else {
+        let Some(to) = first.or_else(|| choose(cx, &subject, turns, from)) else {
             let status = Status::Unavailable { need: subject.write, have: 0 };
             return Err(self.unfit(cx).unwrap_or_else(|| refused(status, "no owner of the key can be reached")));
         };
@@ -135,7 +118,7 @@ impl Coordinator {
         let (deadline, client_deadline) = (subject.limit.min(now + limit), request.options.deadline);
         let bytes = request.op.payload_bytes();
         // The owner may keep a value for as long as this node grants extensions.
-        let is_extended = bytes >= limits::METERED_BYTES_MIN && knows(&cx.view, to, Some(Feature::Extensions));
+        let is_extended = bytes >= limits::METERED_BYTES_MIN;
         let is_edit = classified.intent.is_edit();
         let owners_limit = if is_extended || is_edit { subject.limit } else { deadline };
         // The first extension may be held up as long as the value.
@@ -174,12 +157,7 @@ impl Coordinator {
         meter(cx, (id, &parked.task().subject), to, WindowKind::forward, bytes);
         cx.stats.forwarded += 1;
         let (deadline_ms, sent) = (cx.millis_until(owners_limit), now.millis());
-        let mut request = Request { deadline_ms, sent, vote, options, ..*request };
-        if let Op::Put { ttl, .. } | Op::Touch { ttl } | Op::Mutate { new_ttl: ttl, .. } = &mut request.op
-            && !knows(&cx.view, to, Some(Feature::ExactTimes))
-        {
-            *ttl = ttl.relative_to(cx.wall());
-        }
+        let request = Request { deadline_ms, sent, vote, options, ..*request };
         out.send(peer, &PeerMessage::Forward { id: id.0, hash: classified.hash, hops: hops + 1, request });
         Ok(())
     }

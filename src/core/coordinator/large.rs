@@ -11,7 +11,6 @@ use super::read_quorum::ReadQuorum;
 use super::reply::{count_lookup, deliver_read};
 use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, refused};
 use crate::context::Context;
-use crate::features::Feature;
 use crate::id::NodeId;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::origin::Origin;
@@ -62,8 +61,7 @@ pub(super) fn rejected(rejection: Rejection, value_max: u32) -> Refused {
 #[inline]
 pub(super) fn needs_btree(cx: &Context, key: &KeyRef<'_>, entry: Option<&Entry<'_>>, mutation: &[u8]) -> bool {
     entry.is_some_and(Entry::is_large)
-        || cx.view.is_on(Feature::LargeCollections)
-            && cx.replica.moves_into_btree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
+        || cx.replica.moves_into_btree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
 }
 
 /// As `needs_btree`, for the local entry.
@@ -159,8 +157,6 @@ pub(super) fn answer_large(
         }
         None => held,
     });
-    let is_header = entry.is_some_and(|entry| entry.is_large());
     let hit = deliver_read(origin, entry.as_ref(), wall, quorum_info, out);
-    cx.stats.old_client_headers += u64::from(is_header && !options.reads_pages && !options.takes_header);
     count_lookup(cx, key.hash, ReadKind::Get, hit);
 }

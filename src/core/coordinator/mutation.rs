@@ -16,7 +16,6 @@ use super::write::{Expiry, NewWrite};
 use crate::context::Context;
 use crate::context::routes::Route;
 use crate::context::snapshots::Turn;
-use crate::features::Feature;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
@@ -59,25 +58,6 @@ pub(super) struct Mutated {
 }
 
 impl Coordinator {
-    /// Checks that all members know a feature of `primary::MUTATION_FEATURES`.
-    pub(super) fn may_use(&self, cx: &Context, feature: Feature) -> Result<(), Refused> {
-        if cx.view.is_on(feature) || cx.view.all_know(feature) || self.precedence.knew(feature, cx.now) {
-            return Ok(());
-        }
-        let lacking = match feature {
-            Feature::Streams => "streams",
-            Feature::Transactions => "transactions",
-            Feature::FieldExpiry => "the expiry of hash fields",
-            Feature::LargeCollections => "large collections",
-            Feature::ExactTimes => "the read counters of consumer groups",
-            _ => "counters, hashes and sets",
-        };
-        let message = format!(
-            "not all nodes know {lacking}: upgrade those that `meshwork upgrade status` names, then run `meshwork upgrade finalize`"
-        );
-        Err(Refused(Status::Unsupported, message.into()))
-    }
-
     /// Runs a mutation after its quorum read, on the quorum's value merged with the local one.
     pub(super) fn run_mutation(
         &mut self,
@@ -234,13 +214,11 @@ pub(super) fn apply_mutation(
             && entry.is_live(wall)
             && matches!(entry.body, Body::Value(value) if fits(value))
     };
-    let short = cx.view.all_know(Feature::Streams).then_some(at);
     let has_others = copies > 1 || cx.view.other_layout.is_some();
     let time = (mutation.kind == Kind::Stream).then_some(wall).or(merge_time.map(|time| time.wall));
-    let is_understood = time.is_none() || cx.view.all_know(Feature::ExactTimes);
     let mut patch = entry
-        .filter(|entry| has_others && is_understood && joined.is_empty() && resumes.is_none() && is_base(entry))
-        .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, short, time));
+        .filter(|entry| has_others && joined.is_empty() && resumes.is_none() && is_base(entry))
+        .and_then(|base| Patch::encode(base.version, ours, mutation_bytes, &typed, &value, at, time));
     patch.iter_mut().zip(merge_time).for_each(|(patch, time)| Patch::set_merge_rules(patch, time.is_session));
     Ok((answer.encode_reused(), version, Some(Mutated { value: value.into(), patch, expiry, at })))
 }
@@ -248,7 +226,6 @@ pub(super) fn apply_mutation(
 /// `Base::is_refill` of a key without an entry. `known` is the newest version that the quorum may have forgotten.
 pub(super) fn is_refill(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, known: Version) -> bool {
     cx.replica.rules(key.namespace).is_some_and(|rules| rules.has_merge_rules && rules.evicts())
-        && cx.view.is_on(Feature::Refills)
         && cx.replica.forgotten(slot, key).max(known) > cx.replica.flushed(slot)
 }
 

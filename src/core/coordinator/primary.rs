@@ -23,10 +23,9 @@ use super::request::{Refused, RequestKey};
 use super::takeover::may_stand;
 use crate::context::Context;
 use crate::context::routes::Route;
-use crate::features::Feature;
 use crate::id::NodeId;
 use crate::owners::{is_passed_over, is_up};
-use crate::time::{Mono, Now};
+use crate::time::Mono;
 use crate::view::{Fence, View};
 use crate::wire::client::Status;
 use crate::wire::peer::KeyRef;
@@ -36,17 +35,6 @@ use std::time::Duration;
 
 /// How long nodes may disagree about the first live owner after a change. Gossip and layouts reach all nodes sooner.
 const SETTLES_AFTER: Duration = Duration::from_secs(5);
-/// Features that mutations need.
-const MUTATION_FEATURES: [Feature; 6] = [
-    Feature::TypedValues,
-    Feature::Streams,
-    Feature::Transactions,
-    Feature::FieldExpiry,
-    Feature::LargeCollections,
-    Feature::ExactTimes,
-];
-/// A restarted node has announced its features to all members within this time.
-const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 
 /// A shard's view of the nodes that decide on conditional writes.
 #[derive(Debug, Default)]
@@ -59,17 +47,9 @@ pub(super) struct PrimaryState {
     deciders: BTreeMap<NodeId, Mono>,
     /// This node is stopping, and forwards every request that another node can serve.
     resigned: bool,
-    /// For each of `MUTATION_FEATURES`: all members count as supporting it until this time. A restarted member may not
-    /// have announced it again yet.
-    known_until: [Mono; MUTATION_FEATURES.len()],
 }
 
 impl PrimaryState {
-    /// Whether all members recently supported this feature of `MUTATION_FEATURES`.
-    pub(super) fn knew(&self, feature: Feature, now: Now) -> bool {
-        MUTATION_FEATURES.iter().zip(&self.known_until).any(|(known, until)| *known == feature && now.mono < *until)
-    }
-
     fn decides(&self, node: NodeId, now: Mono) -> bool {
         self.deciders.get(&node).is_some_and(|until| *until > now)
     }
@@ -85,15 +65,6 @@ impl Coordinator {
     /// The node is stopping: from now on it forwards requests, as long as another node is reachable.
     pub(crate) fn resign(&mut self) {
         self.precedence.resigned = true;
-    }
-
-    /// The view has changed: remembers the features that all members supported `before`.
-    pub(crate) fn remember_features(&mut self, now: Mono, before: &View) {
-        for (until, feature) in self.precedence.known_until.iter_mut().zip(MUTATION_FEATURES) {
-            if before.all_know(feature) {
-                *until = now + ANNOUNCED_WITHIN;
-            }
-        }
     }
 
     /// The live nodes, the layouts or this node's own state changed. `first`: the node has its first layout.

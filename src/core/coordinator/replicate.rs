@@ -14,7 +14,6 @@ use super::write::{Write, WriteStep, own_answer};
 use super::write_quorum::WriteResponse;
 use crate::context::Context;
 use crate::context::send_windows::WindowKind;
-use crate::features::Feature;
 use crate::limits::{METERED_BYTES_MIN, WRITE_TIMEOUT};
 use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
@@ -39,10 +38,8 @@ impl<Votes> Write<Votes> {
     #[inline]
     pub(super) fn copy<'a>(&'a self, cx: &mut Context, id: OperationId, content: Content<'a>) -> PeerMessage<'a> {
         let (entry, kind) = match content {
-            (entry, Some(patch)) if cx.view.all_know(Feature::TypedValues) => {
-                (Entry { body: Body::Value(patch), ..*entry }, ReplicationKind::Patch)
-            }
-            (entry, _) => (*entry, ReplicationKind::Client),
+            (entry, Some(patch)) => (Entry { body: Body::Value(patch), ..*entry }, ReplicationKind::Patch),
+            (entry, None) => (*entry, ReplicationKind::Client),
         };
         let (header, key) = (cx.header(self.task.deadline), self.task.subject.key_ref());
         PeerMessage::Replicate { id: id.0, header, key, entry, fallback_for: None, kind }

@@ -216,7 +216,7 @@ impl Certificates {
     }
 
     /// Drops the certificates of the nodes that `keep` rejects. Revocations stay.
-    pub(super) fn retain_nodes(&mut self, keep: impl Fn(NodeId) -> bool) {
+    pub(crate) fn retain_nodes(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.of_nodes.retain(|node, _| keep(*node));
     }
 

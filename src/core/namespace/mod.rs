@@ -1,99 +1,31 @@
 //! Namespaces: the settings by which keys are stored and answered (namespace/README.md).
 //!
-//! This file has the settings of one namespace, `access` its readers and writers, and `extensions` the settings that
-//! only newer versions know. `table` is the replicated list of all namespaces, and `retirement` ends a flush
-//! timestamp.
+//! This file has the settings of one namespace, `choices` those that are words, `access` its readers and writers, and
+//! `encoding` their bytes. `table` is the replicated list of all namespaces, and `retirement` ends a flush timestamp.
 
 mod access;
-mod extensions;
+mod choices;
+mod encoding;
 pub mod retirement;
 mod table;
 
 use crate::{
-    id::NamespaceId,
-    limits::{COPIES_MAX, NAME_BYTES_MAX, NAMESPACES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX},
+    id::{NamespaceId, is_region_name},
+    limits::{COPIES_MAX, NAME_BYTES_MAX, NAMESPACES_MAX, REGIONS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX},
 };
 use access::NAMES_MAX;
-pub use extensions::{ExtraSettings, MergeMode, Reads, Real, SendMode, Setting};
+pub use choices::{Ack, Eviction, MergeMode, Mode, NamespaceKind, Reads, SendMode};
+pub use encoding::{Real, Setting};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 pub use table::{Known, NamespaceTable};
 
 /// The lowest allowed `memory_max`.
 const MEMORY_MIN: u64 = 1 << 20;
 
-/// The kind of values in a namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum NamespaceKind {
-    /// Last writer wins.
-    Register,
-}
-
-/// Which votes count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Mode {
-    /// Fallbacks may take the writes of unreachable owners: always writable.
-    #[default]
-    Sloppy,
-    /// Only Ready owners vote: a read after an acknowledged write sees it while R + W > N.
-    Strict,
-}
-
-/// The policy for a namespace's entries when memory is full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Eviction {
-    /// Evict the least-used entries.
-    #[default]
-    On,
-    /// Evict nothing, and reject writes with `OutOfMemory`. See also [`Namespace::evicts_volatile`].
-    None,
-}
-
-/// The names of the eviction policies, as the command line and the configuration write them.
-pub const EVICTION_NAMES: [&str; 3] = ["on", "volatile", "none"];
-
-/// The durability of an acknowledged write: where a replica holds the write when it votes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Ack {
-    /// In its memory.
-    #[default]
-    Mem,
-    /// In its log too: a crash of the process does not lose it.
-    Log,
-    /// In its log, and synced: a loss of power does not lose it.
-    Fsync,
-}
-
-impl Ack {
-    /// Whether a vote asks for a disk.
-    pub fn is_durable(self) -> bool {
-        match self {
-            Self::Mem => false,
-            Self::Log | Self::Fsync => true,
-        }
-    }
-
-    /// Whether a vote needs no disk.
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
-    fn is_mem(&self) -> bool {
-        !self.is_durable()
-    }
-
-    /// As the command line and the configuration write it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Mem => "mem",
-            Self::Log => "log",
-            Self::Fsync => "fsync",
-        }
-    }
-}
-
-/// Settings of one namespace.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+/// Settings of one namespace. Build them with `..NamespaceSettings::new(name)`, because later versions add fields.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Namespace {
     /// Its name: 1 to 128 bytes.
     pub name: String,
@@ -122,10 +54,9 @@ pub struct Namespace {
     #[serde(default = "value_default")]
     pub value_max: u32,
     /// Whether entries are evicted when memory is full.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "encoding::eviction")]
     pub eviction: Eviction,
-    /// The durability of an acknowledged write; fixed. Nodes that do not know this setting still understand a namespace
-    /// with `mem`.
+    /// The durability of an acknowledged write; fixed.
     #[serde(default)]
     pub ack: Ack,
     /// Certificates and tokens that may read, by name. Empty: all that have the right to data.
@@ -137,11 +68,37 @@ pub struct Namespace {
     /// Most memory that its entries take on each node, bytes; `None`: the node's own limit counts.
     #[serde(default)]
     pub memory_max: Option<u64>,
-
-    /// Settings without a field. This version keeps unknown settings for newer nodes, and rejects changes to them.
+    /// The hit ratio in percent for which `meshwork_nodes_wanted` asks for more nodes.
+    #[serde(default, deserialize_with = "encoding::hit_target")]
+    pub hit_target: Option<f64>,
+    /// Whether streams drop the entries that all their groups have acknowledged before a write is refused. With
+    /// `Eviction::On` they do that whatever this setting says.
+    #[serde(default, deserialize_with = "encoding::trim_acked")]
+    pub trim_acked: bool,
+    /// How reads are served. [`Self::has_leased_reads`] says whether leases have an effect.
+    #[serde(default, deserialize_with = "encoding::reads")]
+    pub reads: Reads,
+    /// The regions that the namespace is linked to, in alphabetical order. Empty: it stays in this region.
+    #[serde(default, deserialize_with = "encoding::regions")]
+    pub regions: Vec<String>,
+    /// What the namespace sends to its regions.
+    #[serde(default, deserialize_with = "encoding::send")]
+    pub send: SendMode,
+    /// How concurrent writes merge, while the namespace sends values to other regions.
+    #[serde(default, deserialize_with = "encoding::merge")]
+    pub merge: MergeMode,
+    /// The value of `notify-keyspace-events`. The Redis ports read it from the namespace `default`; shards ignore it.
+    #[doc(hidden)]
+    #[serde(default)]
+    pub keyspace_events: String,
+    /// The settings that only a newer version knows. This version keeps them, and rejects changes to them.
+    #[doc(hidden)]
     #[serde(flatten)]
-    pub later: ExtraSettings,
+    pub unknown: BTreeMap<String, Setting>,
 }
+
+// `check` rejects a `hit_target` that is no number.
+impl Eq for Namespace {}
 
 fn register() -> NamespaceKind {
     NamespaceKind::Register
@@ -224,11 +181,8 @@ pub enum NamespaceError {
     #[error("reads must be leased or quorum: choose one, or leave it out")]
     Reads,
     /// `eviction` is unknown.
-    #[error("eviction must be on, volatile or none, and is {0:?}: choose one, or leave it out")]
-    Eviction(String),
-    /// `evicts_volatile` is set beside another policy.
-    #[error("evicts_volatile must be true and needs eviction none: run `meshwork namespace set` with --eviction")]
-    EvictsVolatile,
+    #[error("eviction must be on, volatile or none: choose one, or leave it out")]
+    Eviction,
     /// `merge = sessions` is set beside eviction.
     #[error("merge sessions needs eviction none, because saves of an evicted session would not cross: set both")]
     EvictedSessions,
@@ -264,16 +218,67 @@ impl Namespace {
             readers: Vec::new(),
             writers: Vec::new(),
             memory_max: None,
-
-            later: ExtraSettings::new(),
+            hit_target: None,
+            trim_acked: false,
+            reads: Reads::Quorum,
+            regions: Vec::new(),
+            send: SendMode::Values,
+            merge: MergeMode::Standard,
+            keyspace_events: String::new(),
+            unknown: BTreeMap::new(),
         }
     }
 
     /// A namespace with the settings of `model`. It is not linked, because the other regions may lack it.
     #[doc(hidden)]
     pub fn like(model: &Self, name: &str) -> Self {
-        let copy = Self { name: name.to_owned(), ..model.clone() };
-        copy.with_regions([]).with_send(SendMode::default()).with_keyspace_events("")
+        let (regions, send, keyspace_events) = Default::default();
+        Self { name: name.to_owned(), regions, send, keyspace_events, ..model.clone() }
+    }
+
+    /// The same settings with other `regions`, which may be in any order.
+    #[must_use]
+    pub fn with_regions(self, names: impl IntoIterator<Item = String>) -> Self {
+        Self { regions: BTreeSet::from_iter(names).into_iter().collect(), ..self }
+    }
+
+    /// Sets the default eviction policy. `all` has the mesh's namespaces.
+    ///
+    /// An existing namespace keeps its policy, so that a creation can be repeated. A new one follows `default`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_usual_eviction<'a>(self, all: impl IntoIterator<Item = &'a Self>) -> Self {
+        let models = all.into_iter().filter(|it| it.name == self.name || it.name == "default");
+        let eviction = match models.max_by_key(|it| it.name == self.name) {
+            _ if self.merge == MergeMode::Sessions => Eviction::None,
+            _ if self.send != SendMode::Values => Eviction::On,
+            model => model.map_or(self.eviction, |model| model.eviction),
+        };
+        Self { eviction, ..self }
+    }
+
+    /// Whether any entry may be evicted: under `on` or `volatile`.
+    pub fn evicts(&self) -> bool {
+        self.eviction != Eviction::None
+    }
+
+    /// Why leases cannot serve the reads of this namespace, whatever `reads` says; `None` if they can.
+    #[doc(hidden)]
+    pub fn lease_obstacle(&self) -> Option<&'static str> {
+        let obstacles = [
+            (self.mode == Mode::Strict, "it is strict"),
+            (!self.ack.is_mem(), "it is durable"),
+            (!self.regions.is_empty(), "it is linked to other regions"),
+            (self.r == 1, "one owner answers its reads already (R = 1)"),
+            (self.r.saturating_add(self.w) <= self.n, "its quorums do not overlap (R + W is at most N)"),
+        ];
+        obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+    }
+
+    /// Whether leases serve its reads. That takes `Reads::Leased` in a sloppy namespace in memory, with R above 1,
+    /// R + W > N, and no regions.
+    pub fn has_leased_reads(&self) -> bool {
+        self.reads == Reads::Leased && self.lease_obstacle().is_none()
     }
 
     /// Its id.
@@ -324,12 +329,13 @@ impl Namespace {
         if self.memory_max.is_some_and(|most| most < MEMORY_MIN) {
             return Err(NamespaceError::Memory);
         }
-        self.check_hit_target()?;
-        self.check_trim_acked()?;
-        self.check_reads()?;
-        self.check_eviction()?;
-        self.check_merge()?;
-        self.check_regions()?;
+        // A value up to 1 is most likely meant as a ratio.
+        self.hit_target.is_none_or(|percent| percent > 1.0 && percent < 100.0).ok_or(NamespaceError::HitTarget)?;
+        // A session keeps the version of its login, which an eviction watermark would soon pass.
+        (self.merge != MergeMode::Sessions || !self.evicts()).ok_or(NamespaceError::EvictedSessions)?;
+        let are_regions = self.regions.len() <= REGIONS_MAX && self.regions.iter().all(|name| is_region_name(name));
+        are_regions.ok_or(NamespaceError::Regions)?;
+        (self.send == SendMode::Values || self.eviction == Eviction::On).ok_or(NamespaceError::Send)?;
         self.check_access()
     }
 }

@@ -11,7 +11,7 @@
 //! Each part is the larger of two in a total order, so the join is commutative, associative and idempotent (shown by
 //! `tests::joined_in_any_order_and_grouping_tables_are_one`).
 
-use super::{Namespace, NamespaceError, retirement::Retirement};
+use super::{Eviction, Namespace, NamespaceError, retirement::Retirement};
 use crate::{
     id::{ActorId, NamespaceId},
     limits::NAMESPACES_MAX,
@@ -127,14 +127,13 @@ impl NamespaceTable {
     }
 
     /// Gives `default` the `value_max` and the eviction policy of a new mesh, and creates `namespace`.
-    pub(crate) fn found(&mut self, value_max: u32, eviction: &str, namespace: Option<Namespace>, version: Version) {
+    pub(crate) fn found(&mut self, value_max: u32, eviction: Eviction, namespace: Option<Namespace>, version: Version) {
         let built_in = self.by_id.get_mut(&NamespaceId::of("default")).filter(|it| it.past.life == Hlc::default());
         if let Some(record) = built_in {
             // This life beats only the built-in settings. Among founders the lowest limit wins, as in `MeshDefaults`.
             let created = Version { hlc: Hlc(ABOVE_OLDER_FOUNDERS | u64::from(value_max)), ..version };
             (record.past.life, record.created) = (FOUNDED, created);
-            let founded = Namespace { value_max, ..record.namespace.clone() }.with_eviction_name(eviction);
-            record.namespace = founded.expect("the configuration has a valid policy");
+            (record.namespace.value_max, record.namespace.eviction) = (value_max, eviction);
         }
         if let Some(namespace) = namespace {
             let id = namespace.id();

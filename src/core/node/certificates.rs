@@ -25,17 +25,17 @@ impl Node {
         roles.map(|(node, role)| (node, role.name.as_str())).collect()
     }
 
-    /// Whether the mesh may store facts about certificates. A simulated node has none.
-    fn tracks_certificates(&self) -> bool {
-        self.certificate.is_some() && self.is_on(Feature::Revocations)
-    }
-
     /// Adds this node's certificate to the mesh settings, so that a removal can revoke it while the node is down.
+    ///
+    /// A new mesh has the records before its first revocation, which must spare the certificates in use. It drops them
+    /// if it meets an older mesh, whose nodes would compute another digest.
     pub(super) fn record_certificate(&mut self) {
-        let me = self.config.node;
-        let is_recorded = || self.replicated.settings().certificates().of_node(me) == self.certificate.as_ref();
-        if self.tracks_certificates()
-            && !is_recorded()
+        let (me, recorded) = (self.config.node, self.replicated.settings().certificates());
+        if !self.is_on(Feature::Revocations) && !self.facts().is_new_mesh() {
+            if !recorded.is_empty() {
+                self.edit_settings(|settings| settings.certificates_mut().retain_nodes(|_| false));
+            }
+        } else if recorded.of_node(me) != self.certificate.as_ref()
             && self.own_state().is_some()
             && let Some(certificate) = self.certificate.clone()
         {
@@ -51,6 +51,7 @@ impl Node {
 
     /// Revokes the certificates that only `node` had. Call it after an operator has removed that node.
     pub(super) fn revoke_removed(&mut self, node: NodeId, now: Wall) {
+        self.finalize_new_mesh();
         self.revoke_sparing(node, now, |role| role.state != RoleState::Removed);
     }
 
@@ -65,7 +66,9 @@ impl Node {
     }
 
     fn revoke_sparing(&mut self, node: NodeId, at: Wall, is_spared: impl Fn(&Role) -> bool) {
-        let Some(role) = self.replicated.roles().get(node).filter(|_| self.tracks_certificates()) else { return };
+        // A simulated node has no certificate.
+        let may_revoke = self.certificate.is_some() && self.is_on(Feature::Revocations);
+        let Some(role) = self.replicated.roles().get(node).filter(|_| may_revoke) else { return };
         let certificates = self.replicated.settings().certificates();
         let revocations = certificates.at_removal((node, &role.name), &self.nodes_with(is_spared), at);
         self.edit_settings(|settings| {

@@ -6,7 +6,6 @@
 use super::Node;
 use crate::{
     control::healing,
-    features::Feature,
     outbox::NodeOutbox,
     ring::{Role, RoleState},
     time::Now,
@@ -39,9 +38,6 @@ impl Node {
         let Some((role, known)) = roles.get(me).cloned().zip(roles.version(me)) else { return Departure::Left };
         if self.permanent_fence.is_some() || self.replicated.layout().is_none() {
             return Departure::Left;
-        }
-        if !self.is_on(Feature::SelfHealing) {
-            return Departure::Refused("the feature self-healing is off: run `meshwork upgrade finalize`");
         }
         let stays = |(node, role): (_, &Role)| role.state == RoleState::Active && self.membership.is_up(node);
         if is_member && !roles.iter().any(stays) {

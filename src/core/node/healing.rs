@@ -6,7 +6,6 @@ use crate::{
     config::WhenCutOff,
     control::healing::{self, Obstacle, Position, Situation, Stall, Step},
     control::replicated::Digest,
-    features::Feature,
     id::NodeId,
     outbox::{HealingStep, NodeEvent, NodeOutbox},
     ring::{Layout, RoleMap, RoleState, Stage},
@@ -116,7 +115,7 @@ impl Node {
 
     /// The work of one tick.
     pub(super) fn heal(&mut self, now: Now, out: &mut dyn NodeOutbox) {
-        if !self.is_on(Feature::SelfHealing) || self.awaits_identity(now.mono) {
+        if self.awaits_identity(now.mono) {
             return;
         }
         self.observe_stall(now.mono);
@@ -300,7 +299,7 @@ impl Node {
 
     /// As `note_absence`, for an operator's command. `is_abandoned`: the operator accepts the loss of the node's data.
     pub(super) fn note_command(&mut self, node: NodeId, epoch: u64, is_abandoned: bool, now: Now) {
-        if !self.is_on(Feature::SelfHealing) || !self.replicated.layouts().has_member(node) {
+        if !self.replicated.layouts().has_member(node) {
             return;
         }
         let unreachable = self.replicated.layouts().members().into_iter().filter(|it| !self.facts().is_up(*it)).count();
@@ -312,7 +311,7 @@ impl Node {
 
     /// Checks whether a transition to `next` can go on without the members that are down.
     pub(super) fn may_skip_dead(&self, next: &Layout, now: Mono) -> bool {
-        self.is_on(Feature::SelfHealing) && self.with_situation(now, |situation| situation.check_commit(next).is_ok())
+        self.with_situation(now, |situation| situation.check_commit(next).is_ok())
     }
 
     /// Lets tombstones go that were kept for a node which is no member any more. They stay while that node may have

@@ -7,7 +7,6 @@
 use super::{Node, peers::DIALS_MAX};
 use crate::{
     control::rejoin::PendingReset,
-    features::Feature,
     id::NodeId,
     outbox::{NodeEvent, NodeOutbox},
     time::{Mono, Now},
@@ -80,12 +79,11 @@ impl Node {
         }
     }
 
-    /// The newest stamp of this node that all other members have stored. Members of older versions do not say that.
+    /// The newest stamp of this node that all other members have stored.
     pub(super) fn life_known_to_all(&self) -> Hlc {
         let members = self.ring.iter().filter(|_| self.config.disk).flat_map(|ring| ring.members());
-        let tells =
-            |node: &&NodeId| **node != self.config.node && self.facts().features_of(**node).has(Feature::SelfHealing);
-        let stored = members.filter(tells).map(|node| self.lives.stored.get(node).copied().unwrap_or_default());
+        let others = members.filter(|node| **node != self.config.node);
+        let stored = others.map(|node| self.lives.stored.get(node).copied().unwrap_or_default());
         stored.min().unwrap_or(Hlc(u64::MAX))
     }
 

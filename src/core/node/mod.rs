@@ -37,13 +37,13 @@ use crate::control::mesh_time::ClockWatch;
 use crate::control::next_layout::Absences;
 use crate::control::peer_clocks::ClockReport;
 use crate::control::rejoin::{PendingReset, Rejoin};
-use crate::control::replicated::{Replicated, WholeDigests};
+use crate::control::replicated::Replicated;
 use crate::control::seeds::Seeds;
 use crate::control::slow_nodes::SlowNodes;
 use crate::control::state_sync::dissemination;
 use crate::control::status::NodeFacts;
 use crate::control::vote_state::VoteState;
-use crate::features::{Build, Feature, FeatureNames, VERSION};
+use crate::features::{Build, VERSION};
 use crate::id::{KeyHasher, NodeId};
 use crate::input::NodeInput;
 use crate::membership::{Change, Effects, Identity, Membership};
@@ -110,8 +110,6 @@ pub struct Node {
     is_departing: bool,
     /// After it has resumed an id: the members that were up before, and until when it waits for their links.
     relinking: Option<(Mono, Vec<NodeId>)>,
-    /// When this process learned that the mesh is new, and has yet to turn on its features.
-    found_new_at: Option<Mono>,
     /// `HealingState::founded_at` of the mesh to which the rings belong.
     founded_at: Hlc,
     /// When roles last came to differ from the layout.
@@ -220,7 +218,6 @@ impl Node {
             certificate: None,
             is_departing: false,
             relinking: None,
-            found_new_at: None,
             founded_at: Hlc::default(),
             differs_since: None,
             permanent_fence: None,
@@ -377,12 +374,8 @@ impl Node {
 
     /// This node's status, and its knowledge of the mesh.
     pub fn status(&self, now: Now) -> NodeStatus {
-        let stats = ShardStats {
-            healing_steps: self.healer.steps(),
-            features_stay_off: self.features_stay_off(now).into(),
-            nodes_copied: self.lives.copies(now.mono),
-            ..self.stats
-        };
+        let stats =
+            ShardStats { healing_steps: self.healer.steps(), nodes_copied: self.lives.copies(now.mono), ..self.stats };
         self.facts().status(stats, self.incarnation, now.mono)
     }
 
@@ -408,7 +401,7 @@ impl Node {
             address: self.config.address,
             shards: self.config.shards,
             version: Build { version: VERSION, commit: self.config.commit }.announced(),
-            features: FeatureNames::own(),
+            features: self.config.features.into(),
         }
     }
 
@@ -453,6 +446,9 @@ impl Node {
                 self.fence_permanently(Fence::Superseded, out);
             }
             return;
+        }
+        if !hello.features.known().has_baseline() {
+            return self.on_unsupported_peer(&hello, now.mono, out);
         }
         let declared = role_of(&hello);
         if let Err(error) = declared.check() {
@@ -506,10 +502,6 @@ impl Node {
                     self.ping(from, now, out);
                 }
             }
-            PeerControl::MetaDigest { digest, features, healing } => {
-                self.on_whole_digests(from, WholeDigests { base: digest, features, healing }, out);
-            }
-            PeerControl::MetaSync(meta) => self.on_whole_state(from, &meta, now.mono, out),
             PeerControl::StateDigest(digest) => self.on_digest(from, digest, now.mono, out),
             PeerControl::StatePull(pull) => self.on_pull(from, &pull, out),
             PeerControl::StateRetry(differences) => self.on_retry(from, differences, out),
@@ -537,6 +529,9 @@ impl Node {
             // The driver fills in these two replies, because it sees the requests.
             ClientControl::Traffic => ControlReply::Traffic(Box::default()),
             ClientControl::Watch(_) => ControlReply::Changes(Box::default()),
+            ClientControl::SettingsRead | ClientControl::SettingsChange(_) | ClientControl::FirstUse { .. } => {
+                refused("only the driver has the node's own settings".to_owned())
+            }
             ClientControl::Change(_) if !admin => ControlReply::Refused {
                 reason: "changing the layout needs a certificate of the role admin".to_owned(),
                 denied: true,
@@ -595,7 +590,6 @@ impl Node {
         self.announce_to_unknown(now, out);
         self.announce_to_down(now, out);
         self.forget(now);
-        self.finalize_new_mesh(now);
         if paused {
             self.slow_nodes.on_paused();
         } else {
@@ -675,7 +669,7 @@ impl Node {
 
     /// Announces a graceful stop, so that peers send this node no more requests.
     pub fn stop(&mut self, now: Now, out: &mut dyn NodeOutbox) {
-        if self.is_on(Feature::SelfHealing) && self.permanent_fence.is_none() {
+        if self.permanent_fence.is_none() {
             self.report(true, None);
             self.reconcile(now, out);
         }

@@ -11,10 +11,9 @@ use crate::{
     features::Feature,
     id::NamespaceId,
     limits::VALUE_BYTES_DEFAULT,
-    namespace::{Namespace, NamespaceError, NamespaceTable, Reads},
+    namespace::{Eviction, Namespace, NamespaceError, NamespaceTable},
     time::Now,
     value::{Hlc, Version},
-    wire::healing::FirstFinalize,
 };
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ impl Node {
         if namespace.ack.is_durable() && !self.config.disk {
             return Err(namespace.diskless(&self.config.name));
         }
-        if let Some((setting, _)) = namespace.unknown_settings().next() {
+        if let Some(setting) = namespace.unknown.keys().next() {
             return Err(format!(
                 "this node runs a version without the namespace setting {setting:?}: upgrade the nodes, or leave the setting out"
             ));
@@ -76,15 +75,15 @@ impl Node {
     /// A message for the operator. Nothing was changed.
     pub(super) fn change_namespace(&mut self, now: Now, before: &Namespace, after: Namespace) -> Result<bool, String> {
         self.may_change(now)?;
-        if after.unknown_settings().ne(before.unknown_settings()) {
+        if after.unknown != before.unknown {
             return Err(
                 "a setting that this node's version does not know would change: upgrade the nodes first".to_owned()
             );
         }
         self.may_have(&after)?;
         // A namespace that begins to send values must offer its existing entries.
-        let kept = if before.send() == after.send() { before.regions() } else { Vec::new() };
-        let linked = self.new_links(&kept, &after)?;
+        let kept = if before.send == after.send { &before.regions[..] } else { &[] };
+        let linked = self.new_links(kept, &after)?;
         let version = Version { hlc: self.clock.stamp(now), actor: self.config.actor };
         let n = self.config.cluster.n;
         let changed = self.replicated.update_namespaces(|table| table.change(before, after, n, version));
@@ -97,24 +96,9 @@ impl Node {
     }
 
     /// Checks that the feature which these settings need is on.
-    fn may_have(&self, namespace: &Namespace) -> Result<(), String> {
-        // No node has to act on `keyspace_events` or `reads`, so it is enough that all members keep them.
-        let keeping = Feature::NamespaceSettings;
-        let is_optional = !namespace.keyspace_events().is_empty() || namespace.reads() != Reads::Quorum;
-        let for_optional = (is_optional && !self.view.all_know(keeping)).then_some(keeping);
-        // A new mesh has no older version to return to, so it does not wait for its first `finalize`.
-        let is_new = self.replicated.healing().first_finalize == FirstFinalize::Due;
-        let is_volatile_link = namespace.evicts_volatile() && !namespace.regions().is_empty();
-        let for_links =
-            Some(Feature::VolatileLinks).filter(|it| is_volatile_link && !(is_new && self.view.all_know(*it)));
-        match namespace.feature().into_iter().chain(for_optional).chain(for_links).find(|feature| !self.is_on(*feature))
-        {
-            None => Ok(()),
-            Some(feature) => Err(format!(
-                "the mesh does not use {} yet, which this setting needs: run `meshwork upgrade finalize`",
-                feature.name()
-            )),
-        }
+    fn may_have(&mut self, namespace: &Namespace) -> Result<(), String> {
+        let is_volatile_link = namespace.eviction == Eviction::Volatile && !namespace.regions.is_empty();
+        if is_volatile_link { self.require(Feature::VolatileLinks) } else { Ok(()) }
     }
 
     /// Flushes a namespace, and returns its flush timestamp.

@@ -47,6 +47,7 @@ impl Node {
             self.declare_own_role();
             self.announce();
             self.bootstrap(now);
+            self.turn_on_features(now.mono);
             self.replace_dead_member(now);
             self.adopt_layouts(now, out);
             self.follow_first_database();
@@ -169,11 +170,9 @@ impl Node {
         let is_live = |node| node == self.config.node || self.membership.is_up(node);
         if let Some(roles) = next_layout::first(self.replicated.roles(), is_live, cluster.bootstrap_expect) {
             let layout = Layout::derive(1, cluster.n, cluster.partitions, &roles);
-            let is_new = cluster.bootstrap_expect > 1 || self.config.founding.is_some();
-            let finalize = if is_new { FirstFinalize::Due } else { FirstFinalize::NotDue };
             self.replicated.update_healing(|healing| {
                 healing.founded_at = healing.founded_at.max(self.incarnation);
-                healing.first_finalize = healing.first_finalize.max(finalize);
+                healing.first_finalize = healing.first_finalize.max(FirstFinalize::Due);
             });
             self.found_settings();
             self.propose(layout);

@@ -4,7 +4,6 @@
 
 use super::Node;
 use crate::{
-    features::Feature,
     id::NamespaceId,
     limits::CLOCK_OFFSET_MAX,
     namespace::{
@@ -46,9 +45,6 @@ impl Node {
     /// A message for the operator. Nothing was changed.
     pub(super) fn change_region(&mut self, now: Now, change: RegionChange) -> Result<bool, String> {
         self.may_change(now)?;
-        if !self.is_on(Feature::Regions) {
-            return Err("the mesh does not use regions yet: run `meshwork upgrade finalize`".to_owned());
-        }
         // A flush timestamp may be ahead of this clock, and must not pass for one from after the link.
         let marks = self.replicated.namespaces().all().map(|known| known.newest_mark());
         self.clock.raise(marks.max().unwrap_or_default(), now);
@@ -67,7 +63,7 @@ impl Node {
             Some(region) if region.name == name => Ok(RegionId::of(&name)),
             _ => Err(format!("there is no region {name:?}: link it with `meshwork region add {name}`")),
         };
-        namespace.regions().into_iter().filter(|name| !kept.contains(name)).map(linked).collect()
+        namespace.regions.iter().filter(|name| !kept.contains(name)).cloned().map(linked).collect()
     }
 
     /// Records that a namespace was linked to these regions, which starts a resync on both sides.
@@ -129,7 +125,7 @@ impl Node {
         if self.update_flushes(|table| table.adopt_flush(namespace, flushed)) {
             // A region that was linked since the flush may have got flushed values from this one.
             let stamps = LinkStamps { flush_adopted: self.clock.stamp(now), ..LinkStamps::default() };
-            let linked = self.replicated.namespaces().get(namespace).map(Namespace::regions).unwrap_or_default();
+            let linked = self.replicated.namespaces().get(namespace).map_or_default(|it| it.regions.clone());
             linked.iter().for_each(|name| self.raise_stamps(RegionId::of(name), namespace, stamps));
         }
     }

@@ -1,15 +1,15 @@
 //! Finds out that layout changes went on without this node, and runs its return (control/healing/README.md, "A node
 //! returns"). `control::rejoin` has the steps.
 //!
-//! With the feature `self-healing`, the other members record the layouts that a node misses in its `Absence`. There is
-//! no such record in a mesh without the feature, after two meshes have merged, or for a node that the mesh has
-//! forgotten. The node then compares the layouts that it knew with the new ones.
+//! The other members record the layouts that a node misses in its `Absence`. There is no such record after two meshes
+//! have merged, or for a node that the mesh has forgotten. The node then compares the layouts that it knew with the new
+//! ones.
 
 use super::Node;
 use crate::{
     control::healing,
     control::rejoin::{PendingReset, Progress, RejoinStep},
-    features::{Feature, is_never},
+    features::is_never,
     outbox::{NodeEvent, NodeOutbox},
     ring::{LayoutName, Role, RoleState, Stage},
     time::Now,
@@ -171,8 +171,7 @@ impl Node {
         let number = self.rejoin.handback().map(|handback| handback.number);
         let is_handed_back = self.all_shards(|report| Some(report.handed_back.number) == number);
         let refused = self.reports.values().map(|report| report.handed_back.refused).sum();
-        // Only with the feature do layouts go on without a node that waits.
-        let may_wait = self.config.disk && self.is_on(Feature::SelfHealing) && !self.is_banned();
+        let may_wait = self.config.disk && !self.is_banned();
         Progress {
             refused: is_handed_back.then_some(refused),
             lacks_files: may_wait && self.set_aside() < refused,
@@ -202,11 +201,7 @@ impl Node {
             let is_active = self.own_state() == Some(RoleState::Active);
             is_active && self.replicated.layout().is_some() && !self.replicated.layouts().has_member(me)
         };
-        if self.rejoin.handback().is_some()
-            && self.rejoin.is_resetting()
-            && self.is_on(Feature::SelfHealing)
-            && is_joining()
-        {
+        if self.rejoin.handback().is_some() && self.rejoin.is_resetting() && is_joining() {
             let version = Version { hlc: Hlc::at(self.clock.wall(now)), actor: self.config.actor };
             self.unsent |= self.replicated.update(|roles, _| healing::dismiss(roles, me, None, version));
         }

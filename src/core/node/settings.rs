@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::{
-    features::{Feature, FeatureNames},
+    features::Feature,
     id::{NamespaceId, NodeId},
     mesh_settings::{MeshSettings, SettingsChange},
     outbox::NodeOutbox,
@@ -31,9 +31,8 @@ impl Node {
     ) -> Result<(), String> {
         self.clock.observe(now);
         self.may_change(now)?;
-        let is_revocation = matches!(change, SettingsChange::Revoke(_) | SettingsChange::RevokedInRegion(_));
-        if !self.is_on(if is_revocation { Feature::Revocations } else { Feature::StateChanges }) {
-            return Err("the mesh does not share this setting yet: run `meshwork upgrade finalize`".to_owned());
+        if matches!(change, SettingsChange::Revoke(_) | SettingsChange::RevokedInRegion(_)) {
+            self.require(Feature::Revocations)?;
         }
         if let SettingsChange::Revoke(revocations) = &change {
             revocations.iter().try_for_each(|revocation| self.check_revocation(revocation, self.clock.wall(now)))?;
@@ -69,12 +68,11 @@ impl Node {
         Ok(())
     }
 
-    /// Adds the features and settings of a new mesh to the state that gets its first layout.
+    /// Adds the settings of a new mesh to the state that gets its first layout.
     ///
     /// The node may yet meet an older mesh that it has missed. So every setting of an operator beats these.
     pub(super) fn found_settings(&mut self) {
         let Some(founding) = self.config.founding.clone() else { return };
-        self.unsent |= self.replicated.turn_on(&FeatureNames::of_founding());
         let founded = MeshSettings::founded(founding.defaults, founding.guards_tokens, founding.first_database);
         self.edit_settings(|settings| settings.join(&founded));
         let version = Version { hlc: self.incarnation, actor: self.config.actor };

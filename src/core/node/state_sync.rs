@@ -1,21 +1,19 @@
-//! Exchanges the replicated state with peers (`control::state_sync`). Peers without the feature `state-changes` get and
-//! send the whole state.
+//! Exchanges the replicated state with peers (`control::state_sync`).
 
 use super::Node;
 use crate::{
-    control::replicated::{Digest, WholeDigests},
+    control::replicated::Digest,
     control::state_sync::{
         dissemination::{Audience, Dissemination, Progress},
         iblt,
         pulls::{Pulls, StateName},
     },
-    features::{Feature, Features},
     id::NodeId,
     outbox::{NodeEvent, NodeOutbox},
     ring::LayoutName,
     time::Mono,
     value::{Hlc, Version},
-    wire::control::{ItemSet, Meta, PeerControl, StateChanges, StateDigest, StatePull},
+    wire::control::{ItemSet, PeerControl, StateChanges, StateDigest, StatePull},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -64,26 +62,9 @@ impl StateSync {
 }
 
 impl Node {
-    /// Whether `peer` knows the feature `state-changes`. `None`: its version is unknown until its link opens, which
-    /// begins an exchange.
-    fn takes_changes(&self, peer: NodeId) -> Option<bool> {
-        let newest = self.membership.up().get(&peer).map(|identity| identity.incarnation);
-        let linked = self.hellos.get(&peer).filter(|hello| Some(hello.incarnation) >= newest);
-        let features = linked.map(|hello| hello.features.known());
-        let features = features.or_else(|| self.facts().announced(peer).map(|said| said.features.known()))?;
-        Some(features.has(Feature::StateChanges))
-    }
-
     /// Sends the digest of the replicated state. If the peer's state differs, the two exchange the missing items.
     pub(super) fn send_digest(&self, peer: NodeId, out: &mut dyn NodeOutbox) {
-        match self.takes_changes(peer) {
-            Some(true) => self.send(peer, &PeerControl::StateDigest(self.replicated.digest_for(peer, true)), out),
-            Some(false) => {
-                let WholeDigests { base: digest, features, healing } = self.replicated.whole_digests();
-                self.send(peer, &PeerControl::MetaDigest { digest, features, healing }, out);
-            }
-            None => {}
-        }
+        self.send(peer, &PeerControl::StateDigest(self.replicated.digest_for(peer, true)), out);
     }
 
     /// Tells peers of a change, and pulls from a peer that has another state.
@@ -112,19 +93,15 @@ impl Node {
         let pushed = (is_local && base.items != state.digest.items && !targets.is_empty())
             .then(|| iblt::beyond(self.replicated.hashes(), &base.hashes))
             .filter(|items| items.len() <= PUSHED_MAX);
-        let mut whole = None;
         for peer in targets {
-            match (self.takes_changes(peer), &pushed) {
-                (Some(true), Some(items)) => {
+            let message = match &pushed {
+                Some(items) => {
                     let changes = self.replicated.changes_for(peer, base.items, &base.layouts, items);
-                    self.send(peer, &PeerControl::StateChanges(Box::new(changes)), out);
+                    PeerControl::StateChanges(Box::new(changes))
                 }
-                (Some(true), None) => {
-                    self.send(peer, &PeerControl::StateDigest(self.replicated.digest_for(peer, false)), out);
-                }
-                (Some(false), _) => self.send(peer, whole.get_or_insert_with(|| self.whole_state()), out),
-                (None, _) => {}
-            }
+                None => PeerControl::StateDigest(self.replicated.digest_for(peer, false)),
+            };
+            self.send(peer, &message, out);
         }
     }
 
@@ -161,7 +138,7 @@ impl Node {
     /// Merges the peer's stages, or pulls if the peer has other items.
     pub(super) fn on_digest(&mut self, from: NodeId, theirs: StateDigest, now: Mono, out: &mut dyn NodeOutbox) {
         let (asks, digest) = (theirs.asks, digest_in(&theirs));
-        self.state_sync.dissemination.learn(from, Some(digest));
+        self.state_sync.dissemination.learn(from, digest);
         if self.state_sync.pulls.covers(theirs.items, now) {
             self.on_covered(from, &theirs, now, out);
         } else {
@@ -201,7 +178,7 @@ impl Node {
                 Ok(Some(changed)) => {
                     self.notice_return(own_role.filter(|_| changes.layouts.is_some() || changed));
                     self.on_merged(from, changed, now);
-                    let forgotten = changes.items.features.as_ref().map(Features::forgotten).unwrap_or_default();
+                    let forgotten = changes.items.features.forgotten();
                     self.state_sync.pulls.on_merged(StateName { items: changes.digest.items, forgotten }, now);
                 }
                 Ok(None) => {}
@@ -223,44 +200,6 @@ impl Node {
         for (from, digest) in self.state_sync.pulls.take_covered(now) {
             self.on_covered(from, &digest, now, out);
         }
-    }
-
-    /// Answers the digest of an older version.
-    pub(super) fn on_whole_digests(&mut self, from: NodeId, theirs: WholeDigests, out: &mut dyn NodeOutbox) {
-        if self.learn_whole_digests(from, theirs) {
-            self.on_peer_state(from);
-            // Equal digests mean that the peer has the same life stamp of this node.
-            self.check_life_stamp(self.replicated.life(self.config.node), out);
-        } else {
-            self.send(from, &self.whole_state(), out);
-        }
-    }
-
-    /// Merges the whole state of an older version.
-    pub(super) fn on_whole_state(&mut self, from: NodeId, meta: &Meta, now: Mono, out: &mut dyn NodeOutbox) {
-        let changed = match self.replicated.join(meta) {
-            Ok(changed) => changed,
-            Err(reason) => return self.refuse(from, &reason, out),
-        };
-        self.notice_return(meta.roles.version(self.config.node).filter(|_| meta.layouts.current().is_some()));
-        self.check_life_stamp(meta.lives.get(&self.config.node).copied(), out);
-        self.learn_whole_digests(from, WholeDigests::of(meta));
-        self.on_peer_state(from);
-        self.on_merged(from, changed, now);
-        if !changed && self.state_sync.dissemination.answers(from, self.replicated.digest()) {
-            self.send(from, &self.whole_state(), out);
-        }
-    }
-
-    /// Returns whether the peer has this node's state.
-    fn learn_whole_digests(&mut self, from: NodeId, theirs: WholeDigests) -> bool {
-        let agrees = theirs.agree(self.replicated.whole_digests());
-        self.state_sync.dissemination.learn(from, agrees.then(|| self.replicated.digest()));
-        agrees
-    }
-
-    fn whole_state(&self) -> PeerControl {
-        PeerControl::MetaSync(Box::new(self.replicated.meta()))
     }
 
     /// If the mesh has a layout, a role with this node's id and another actor comes from an earlier process.

@@ -155,10 +155,10 @@ impl LinkedSettings {
     pub fn of(namespace: &Namespace) -> Self {
         Self {
             evicts: namespace.eviction == Eviction::On,
-            evicts_volatile: namespace.evicts_volatile(),
+            evicts_volatile: namespace.eviction == Eviction::Volatile,
             ttl_max: namespace.ttl_max,
             value_max: namespace.value_max.into(),
-            merge: namespace.merge(),
+            merge: namespace.merge,
         }
     }
 }
@@ -193,10 +193,6 @@ pub struct LinkedNamespaceStatus {
     pub is_catching_up: bool,
     /// The settings here and in the region, if they differ.
     pub differing_settings: Option<(LinkedSettings, LinkedSettings)>,
-    /// The namespace follows the basic merge rules, because the feature `merge-rules` is off in this mesh.
-    pub lacks_merge_rules_here: bool,
-    /// The namespace follows them because the region has not announced that feature.
-    pub lacks_merge_rules_there: bool,
 }
 
 impl LinkedNamespaceStatus {
@@ -213,8 +209,6 @@ impl LinkedNamespaceStatus {
         self.linked_ms = self.linked_ms.max(other.linked_ms);
         self.is_catching_up |= other.is_catching_up;
         self.differing_settings = self.differing_settings.or(other.differing_settings);
-        self.lacks_merge_rules_here |= other.lacks_merge_rules_here;
-        self.lacks_merge_rules_there |= other.lacks_merge_rules_there;
     }
 }
 
@@ -224,8 +218,6 @@ impl LinkedNamespaceStatus {
 pub struct FlushRetirement {
     /// It takes longer than it does in a healthy mesh.
     pub is_late: bool,
-    /// The feature `retired-flushes` is not on.
-    pub needs_upgrade: bool,
     /// A change of the layout is running.
     pub awaits_layout: bool,
     /// The members that have not completed the running step.
@@ -240,8 +232,8 @@ pub struct RegionStatus {
     pub name: String,
     /// The time since its last answer, or since the link was added. An acknowledged part of a long frame is an answer.
     pub silent_ms: u64,
-    /// The time since its last heartbeat on an incoming link, or since the link was added. `None`: an older version
-    /// does not report it.
+    /// The time since its last heartbeat on an incoming link, or since the link was added. `None`: a member
+    /// that may get them has not answered.
     pub unheard_ms: Option<u64>,
     /// This mesh has removed the region before, and now refuses its old data.
     pub is_outdated: bool,

@@ -93,14 +93,13 @@ pub struct LinkStamps {
     pub resync: Hlc,
     /// The region's newest request for a purge.
     pub purge: Hlc,
-    /// The newest `linked` after which the region has announced the merge rules. It stays zero until all members know
-    /// them, because older nodes would compute another digest.
+    /// The newest `linked` after which the region has sent a heartbeat. The merge rules apply from then on.
     #[serde(default, skip_serializing_if = "crate::features::is_never")]
     pub merge_rules: Hlc,
 }
 
 impl LinkStamps {
-    /// Whether both regions know the merge rules.
+    /// Whether the merge rules apply.
     pub fn has_merge_rules(self) -> bool {
         self.merge_rules >= self.linked.max(Hlc(1))
     }

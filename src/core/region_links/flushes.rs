@@ -9,7 +9,6 @@
 //! - No entry at or below the timestamp is confirmed.
 
 use super::Host;
-use crate::features::Feature;
 use crate::id::NamespaceId;
 use crate::namespace::NamespaceTable;
 use crate::namespace::retirement::Stage;
@@ -130,12 +129,12 @@ impl Flushes<'_> {
     }
 
     /// The gate for a batch with this `echo`, from a sender that applies the timestamp `theirs`.
-    pub(super) fn gate(&self, theirs: Option<Hlc>, echo: Wall) -> Gate {
-        let is_local = theirs.map_or(self.is_local(), |theirs| theirs < self.mark());
+    pub(super) fn gate(&self, theirs: Hlc, echo: Wall) -> Gate {
+        let is_local = theirs < self.mark();
         let mutations = self.lowering().into_iter().chain(is_local.then(|| self.mark())).max().unwrap_or_default();
-        // A node that has missed a retired flush stops sending when an answer names it. An older version does not.
+        // A node that has missed a retired flush stops sending when an answer names it.
         let done_at = self.table.retirement(self.namespace).map_or(Hlc(0), |it| it.done_at);
-        let may_have_missed = theirs.is_none() || echo < done_at.wall() + ANSWERED_WITHIN;
+        let may_have_missed = echo < done_at.wall() + ANSWERED_WITHIN;
         let crossed = if may_have_missed { self.crossed() } else { Hlc(0) };
         Gate { versions: self.mark().max(mutations).max(crossed), mutations }
     }
@@ -151,11 +150,6 @@ impl Flushes<'_> {
     pub(super) fn has_missed_flush(&self, behind: Duration) -> bool {
         let Some((answer, theirs)) = self.answer.zip(self.theirs()) else { return false };
         theirs.crossed > self.table.newest_mark(self.namespace) && !self.is_before_link(answer.flush_known, behind)
-    }
-
-    /// Whether a region of an older version has confirmed this version only because of its own flush.
-    pub(super) fn is_dropped_by_older_version(&self, version: Hlc) -> bool {
-        self.theirs().is_none() && version <= self.confirmed() && self.confirmed() > self.announced()
     }
 
     /// Reports the news of a heartbeat to the control plane, and returns the answer. `is_pending`: some region has not
@@ -178,7 +172,7 @@ impl Flushes<'_> {
             resync: self.stamps.resync,
             purge: self.stamps.purge,
             flushes: Some(FlushState { mark: self.mark(), crossed, is_pending }),
-            has_merge_rules: host.view().is_on(Feature::MergeRules),
+            has_merge_rules: true,
             is_filling: false,
             settings: self.table.get(namespace).map(LinkedSettings::of),
         };
@@ -186,8 +180,7 @@ impl Flushes<'_> {
         let news = |theirs: Hlc, known: Hlc| if theirs > known && theirs.wall() <= wall { theirs } else { Hlc(0) };
         let (flushed, resync, purge) =
             (news(beat.flushed, known.flushed), news(beat.resync, known.resync), news(beat.purge, known.purge));
-        let starts_merge_rules = beat.has_merge_rules && known.has_merge_rules && !self.stamps.has_merge_rules();
-        let merge_rules = if starts_merge_rules { self.stamps.linked } else { Hlc(0) };
+        let merge_rules = if self.stamps.has_merge_rules() { Hlc(0) } else { self.stamps.linked };
         if flushed.max(resync).max(purge).max(merge_rules) > Hlc(0) {
             host.command(&RegionCommand::Report(RegionReport::Heard {
                 region,

@@ -21,7 +21,7 @@ use crate::time::{Mono, Wall};
 use crate::value::{Body, Entry};
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{KeyRef, PeerMessage, Refusal, Replicated, ReplicationKind};
-use crate::wire::region::{BatchItem, ImportForm, ItemEncoding, RegionFrame, Verdict};
+use crate::wire::region::{BatchItem, ImportForm, RegionFrame, Verdict};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,6 @@ pub(super) struct Arrival {
     pub(super) id: u64,
     pub(super) namespace: NamespaceId,
     pub(super) echo: Wall,
-    pub(super) encoding: ItemEncoding,
     pub(super) gate: Gate,
     /// The gate will not open soon, so it refuses the entries that it stops.
     pub(super) is_gate_stuck: bool,
@@ -209,7 +208,7 @@ impl Importer {
     /// Begins to import a batch of a linked namespace.
     pub(super) fn on_batch(&mut self, host: &mut dyn Host, arrival: Arrival, items: &[u8]) {
         let wall = host.wall();
-        let stamped = arrival.encoding.each(items).map(|item| item.entry.version.hlc.wall());
+        let stamped = BatchItem::each(items).map(|item| item.entry.version.hlc.wall());
         let ahead =
             stamped.filter(|at| *at <= wall + CLOCK_OFFSET_MAX).max().map_or(0, |at| at.0.saturating_sub(wall.0));
         if ahead == 0 && self.early.get(&arrival.region).is_none_or(VecDeque::is_empty) {
@@ -241,7 +240,7 @@ impl Importer {
 
     fn begin(&mut self, host: &mut dyn Host, arrival: Arrival, items: &[u8]) {
         let (wall, view) = (host.wall(), Arc::clone(host.view()));
-        let items: Vec<_> = arrival.encoding.each(items).take(1 << ITEM_BITS).collect();
+        let items: Vec<_> = BatchItem::each(items).take(1 << ITEM_BITS).collect();
         if arrival.echo + MESSAGE_AGE_MAX < wall {
             self.keep_late_values(host, &arrival, &items);
         }

@@ -9,7 +9,6 @@ use super::confirmations::Confirmations;
 use super::flushes::Flushes;
 use super::full_sync::{Part, Scan};
 use super::{Host, STANDBY};
-use crate::features::Feature;
 use crate::id::{KeyHash, NamespaceId};
 use crate::limits;
 use crate::namespace::SendMode;
@@ -62,8 +61,6 @@ pub(super) struct Lane {
     refused: BTreeMap<RefusalCause, u64>,
     /// The causes for which it has dropped some.
     drops: Recent,
-    /// A region of an older version has dropped entries because of its flush. It lacks them until its upgrade.
-    lacks_older_entries: bool,
     /// When the last retirement of a flush timestamp was done; `None` before the first view.
     retired_at: Option<Hlc>,
     scan: Option<Scan>,
@@ -103,7 +100,6 @@ impl Lane {
             has_missed_flush: false,
             refused: BTreeMap::new(),
             drops: Recent::default(),
-            lacks_older_entries: false,
             retired_at: None,
             scan: None,
             scan_from: Mono(0),
@@ -209,17 +205,10 @@ impl Lane {
         self.answer.is_ok() && !self.has_missed_flush
     }
 
-    /// Whether the region can decode values with a merge state.
-    pub(super) fn knows_merge_rules(&self) -> bool {
-        self.answer.is_ok_and(|beat| beat.has_merge_rules)
-    }
-
     /// The region has answered a heartbeat. Its clock is `behind` this one.
     pub(super) fn on_answer(&mut self, view: &View, answer: Result<Beat, LinkState>, behind: Duration) {
         self.answer = answer;
         self.has_missed_flush = self.flushes(view).has_missed_flush(behind);
-        let own_flush = self.flushes(view).announced();
-        self.lacks_older_entries &= answer.is_ok_and(|beat| beat.flushes.is_none() && beat.flushed > own_flush);
     }
 
     pub(super) fn flushes<'a>(&self, view: &'a View) -> Flushes<'a> {
@@ -232,22 +221,10 @@ impl Lane {
         cause.filter(|_| is_new).inspect(|cause| *self.refused.entry(*cause).or_default() += 1)
     }
 
-    /// The region has confirmed a value, and may name a `cause` for not storing it. Returns the cause, if it has
-    /// dropped the value.
-    pub(super) fn on_confirmed(
-        &mut self,
-        host: &dyn Host,
-        version: Hlc,
-        cause: Option<RefusalCause>,
-    ) -> Option<RefusalCause> {
-        let is_flushed = self.flushes(host.view()).is_dropped_by_older_version(version);
-        self.lacks_older_entries |= is_flushed;
-        let cause = if is_flushed { RefusalCause::Flush } else { cause? };
+    /// The region has confirmed a value, but has dropped it for this cause.
+    pub(super) fn on_dropped(&mut self, cause: RefusalCause, now: Mono) {
         *self.refused.entry(cause).or_default() += 1;
-        if !is_flushed {
-            self.drops.note(cause, host.now());
-        }
-        Some(cause)
+        self.drops.note(cause, now);
     }
 
     /// This lane's part of a heartbeat.
@@ -262,7 +239,7 @@ impl Lane {
             resync,
             purge,
             flushes: None,
-            has_merge_rules: host.view().is_on(Feature::MergeRules),
+            has_merge_rules: true,
             is_filling: self.is_filling(),
             settings: None,
         }
@@ -385,8 +362,7 @@ impl Lane {
         let flushes = self.flushes(view);
         let flush_lag = if flushes.is_pending() { wall.0.saturating_sub(flushes.announced().wall().0) } else { 0 };
         let of_cause = |(&cause, &entries): (&RefusalCause, &u64)| {
-            let is_dropping = self.drops.causes(now).any(|recent| recent == cause)
-                || cause == RefusalCause::Flush && self.lacks_older_entries;
+            let is_dropping = self.drops.causes(now).any(|recent| recent == cause);
             (cause, RefusedEntries { entries, waiting: self.backlog.deferred(Some(cause)), is_dropping })
         };
         let refused: BTreeMap<_, _> = self.refused.iter().map(of_cause).collect();
@@ -399,7 +375,6 @@ impl Lane {
         };
         let own_settings = view.namespaces.get(self.namespace).map(LinkedSettings::of);
         let settings = own_settings.zip(self.answer.ok().and_then(|beat| beat.settings));
-        let has_basic_rules = self.mode == SendMode::Values && self.answer.is_ok() && !self.stamps.has_merge_rules();
         LinkedNamespaceStatus {
             name: view.namespaces.get(self.namespace).map(|namespace| namespace.name.clone()).unwrap_or_default(),
             state,
@@ -412,8 +387,6 @@ impl Lane {
             linked_ms: wall.0.saturating_sub(self.stamps.linked.wall().0),
             is_catching_up: self.is_catching_up(now),
             differing_settings: settings.filter(|(here, there)| here != there),
-            lacks_merge_rules_here: has_basic_rules && !view.is_on(Feature::MergeRules),
-            lacks_merge_rules_there: has_basic_rules && !self.knows_merge_rules(),
             ..LinkedNamespaceStatus::default()
         }
     }

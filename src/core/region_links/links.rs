@@ -23,7 +23,7 @@ use crate::time::{Mono, Wall};
 use crate::value::OwnedEntry;
 use crate::view::View;
 use crate::wire::peer::{PeerMessage, Replicated};
-use crate::wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, ItemEncoding, Listed, RegionFrame};
+use crate::wire::region::{BacklogMessage, Beat, Confirmation, FetchedItem, Listed, RegionFrame};
 use bytes::BytesMut;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -44,8 +44,6 @@ const REPLICATION_TIME: Duration = Duration::from_secs(1);
 const FIRST_VOTE_TIME: Duration = Duration::from_millis(3);
 /// Other owners offer a new write this much after its sender. An earlier offer would make the region ask for the value.
 const SENDER_LEAD: Duration = Duration::from_millis(500);
-/// A region has applied a flush this long after its timestamp, if it ever does.
-const FLUSH_APPLIED_WITHIN: Duration = Duration::from_secs(10);
 /// A region's old data counts as refused for this long after its last heartbeat.
 const OUTDATED_FOR: Duration = Duration::from_secs(5);
 
@@ -159,8 +157,8 @@ impl Links {
         }
         for (region, known) in view.regions.iter() {
             let sender = self.senders.entry(region).or_insert_with(|| Sender::new(host, region));
-            let linked = view.namespaces.iter().filter(|(_, namespace)| namespace.regions().contains(&known.name));
-            let linked: BTreeMap<_, _> = linked.map(|(id, namespace)| (id, namespace.send())).collect();
+            let linked = view.namespaces.iter().filter(|(_, namespace)| namespace.regions.contains(&known.name));
+            let linked: BTreeMap<_, _> = linked.map(|(id, namespace)| (id, namespace.send)).collect();
             sender.lanes.retain(|namespace, _| linked.contains_key(namespace));
             for (namespace, mode) in linked {
                 let stamps = view.regions.stamps(region, namespace);
@@ -358,9 +356,7 @@ impl Links {
                     let adopted = lane.flushes(&view).adopt(host, region, beat, sender.behind(), is_pending);
                     Beat { is_filling: lane.is_filling(), ..adopted }.push_to(&mut accepted);
                 }
-                let (wall, namespaces, encoding) = (host.wall(), &accepted[..], ItemEncoding::Batch);
-                RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces, encoding, takes_fragments: true }
-                    .encode()
+                RegionFrame::HeartbeatAnswer { id, wall: host.wall(), is_outdated, namespaces: &accepted }.encode()
             }
             RegionFrame::Fragment { id, total, offset, bytes } => {
                 let Ok(whole) = self.reassembly.add(host, link, (offset, total), bytes) else {
@@ -373,20 +369,15 @@ impl Links {
                 }
                 RegionFrame::Verdicts { id, wall: host.wall(), verdicts: &[], causes: &[] }.encode()
             }
-            RegionFrame::Batch { id, founded, echo, namespace, items, encoding, mark } => {
+            RegionFrame::Batch { id, founded, echo, namespace, items, mark } => {
                 let gate = Gate::default();
-                let mut arrival = Arrival { region, link, id, namespace, echo, encoding, gate, is_gate_stuck: false };
+                let mut arrival = Arrival { region, link, id, namespace, echo, gate, is_gate_stuck: false };
                 let lane = self.lane(region, namespace).filter(|_| !view.regions.is_outdated(region, founded));
                 let Some(flushes) = lane.map(|lane| lane.flushes(&view)) else {
                     return Importer::defer(host, &arrival);
                 };
-                // An older version does not say that it ignores a flush.
-                let is_ignored = mark.is_none()
-                    && !flushes.is_pending()
-                    && flushes.shared().wall() + FLUSH_APPLIED_WITHIN < host.wall();
                 arrival.gate = flushes.gate(mark, echo);
-                arrival.is_gate_stuck =
-                    self.retiring.status(&view, namespace, host.now()).map_or(is_ignored, |it| it.is_late);
+                arrival.is_gate_stuck = self.retiring.status(&view, namespace, host.now()).is_some_and(|it| it.is_late);
                 return self.importer.on_batch(host, arrival, items);
             }
             RegionFrame::Pulled(frame) => return self.importer.on_pulled(host, region, frame),

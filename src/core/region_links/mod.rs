@@ -98,8 +98,6 @@ pub(crate) trait Host {
 
     /// Whether a write of this key is in flight, and no other node has stored it yet.
     fn has_lone_write(&self, hash: KeyHash) -> bool;
-    /// Whether the value that `held` would load has a form that only regions with the merge rules decode.
-    fn needs_merge_rules(&mut self, key: &KeyRef<'_>) -> bool;
 
     fn held(&mut self, key: &KeyRef<'_>, needs_value: bool) -> Held<'_>;
 

@@ -5,7 +5,6 @@
 
 use super::Host;
 use super::lane::Lane;
-use crate::features::Feature;
 use crate::id::NamespaceId;
 use crate::namespace::retirement::Step;
 use crate::region::{FlushRetirement, RegionCommand, RegionReport};
@@ -74,7 +73,7 @@ impl Retiring {
         self.waiting_since = local.chain(running.keys().copied()).map(since).collect();
         for &namespace in self.waiting_since.keys().filter(|namespace| !running.contains_key(namespace)) {
             let flushes = lanes.clone().filter(|lane| lane.namespace == namespace).map(|lane| lane.flushes(&view));
-            if view.is_on(Feature::RetiredFlushes) && !flushes.clone().any(|it| it.blocks_retirement()) {
+            if !flushes.clone().any(|it| it.blocks_retirement()) {
                 let crossed = flushes.map(|it| it.announced()).max().unwrap_or_default();
                 let mark = view.namespaces.mark(namespace);
                 host.command(&RegionCommand::Report(RegionReport::LocalFlush { namespace, mark, crossed }));
@@ -88,10 +87,8 @@ impl Retiring {
         let since = self.waiting_since.get(&namespace)?;
         let running = view.namespaces.retirement(namespace).filter(|it| it.running().is_some());
         let members = view.members.iter().map(|member| member.node);
-        let needs_upgrade = !view.is_on(Feature::RetiredFlushes);
         Some(FlushRetirement {
-            is_late: needs_upgrade || now.since(*since) >= LATE_AFTER,
-            needs_upgrade,
+            is_late: now.since(*since) >= LATE_AFTER,
             awaits_layout: running.is_some() && view.other_layout.is_some(),
             awaited_nodes: members.filter(|node| running.is_some_and(|it| it.ack_of(*node).is_none())).collect(),
         })

@@ -22,7 +22,7 @@ use crate::time::{Mono, Wall};
 use crate::value::join::covers;
 use crate::value::{Body, Entry, Version};
 use crate::wire::peer::KeyRef;
-use crate::wire::region::{BatchItem, Beat, Confirmation, ImportForm, ItemEncoding, Listed, RegionFrame, Verdict};
+use crate::wire::region::{BatchItem, Beat, Confirmation, ImportForm, Listed, RegionFrame, Verdict};
 use bytes::BytesMut;
 use long_values::LongValues;
 use std::collections::BTreeMap;
@@ -62,8 +62,6 @@ struct Sent {
     hash: KeyHash,
     version: Version,
     is_probe: bool,
-    /// It stands for a value, and not for a delete or an invalidation.
-    is_value: bool,
 }
 
 /// A batch, or one of its fragments. Only the last fragment has the items.
@@ -87,11 +85,8 @@ struct Batch {
 #[derive(Default)]
 struct Draft {
     list: BytesMut,
-    encoding: ItemEncoding,
     items: Vec<Sent>,
     offers: u64,
-    /// Entries that began to wait for an upgrade of the region.
-    unsupported: u64,
     is_late: bool,
     local_marks: LocalMarks,
     /// The keys of the long values that it has left out. `None`: it takes values of any length.
@@ -101,10 +96,9 @@ struct Draft {
 impl Draft {
     fn push(&mut self, hash: KeyHash, item: &BatchItem<'_>, is_probe: bool) {
         let unmarked = self.local_marks.removed_from(item.entry.value());
-        self.encoding.push(&BatchItem { entry: item.entry.with_value(unmarked.as_deref()), ..*item }, &mut self.list);
+        BatchItem { entry: item.entry.with_value(unmarked.as_deref()), ..*item }.push_to(&mut self.list);
         self.offers += u64::from(item.form == ImportForm::Offer);
-        let is_value = item.form != ImportForm::Invalidation && item.entry.body != Body::Tombstone;
-        self.items.push(Sent { hash, version: item.entry.version, is_probe, is_value });
+        self.items.push(Sent { hash, version: item.entry.version, is_probe });
     }
 }
 
@@ -126,10 +120,6 @@ pub(super) struct Sender {
     /// The region's clock in its last answer on this link.
     echo: Option<Wall>,
     heard_at: Mono,
-    /// The encoding that the node on this link reads. It is valid while there is an `echo`.
-    encoding: ItemEncoding,
-    /// Whether that node reads fragments.
-    takes_fragments: bool,
     /// When the region last sent a heartbeat to this shard, and whether its data was refused as outdated.
     pub(super) incoming: (Mono, bool),
     /// See `Links::lags`.
@@ -156,8 +146,6 @@ impl Sender {
             batch_at: host.now(),
             echo: None,
             heard_at: host.now(),
-            encoding: ItemEncoding::default(),
-            takes_fragments: false,
             incoming: (host.now(), false),
             lags_until: Mono(0),
             last_lane: NamespaceId(0),
@@ -257,8 +245,7 @@ impl Sender {
             lane.scan_part(host, room);
         }
         let local_marks = lane.flushes(host.view()).local_marks();
-        let long = self.takes_fragments.then(Vec::new);
-        let (mut draft, mut popped) = (Draft { encoding: self.encoding, local_marks, long, ..Draft::default() }, 0);
+        let (mut draft, mut popped) = (Draft { local_marks, long: Some(Vec::new()), ..Draft::default() }, 0);
         while popped < BATCH_ITEMS && (draft.list.len() as u64) < most {
             let (backlog, takes_standby) = (&mut lane.backlog, lane.standby_from <= now);
             let next = backlog.pop(now, false).or_else(|| takes_standby.then(|| backlog.pop(now, true)).flatten());
@@ -271,9 +258,6 @@ impl Sender {
         }
         let has_more = scans || popped == BATCH_ITEMS || draft.list.len() as u64 >= most || lane.has_dropped();
         draft.long.take().into_iter().flatten().for_each(|hash| self.long.push(namespace, hash));
-        if draft.unsupported > 0 {
-            *self.counted.refused_entries.entry(RefusalCause::Unsupported).or_default() += draft.unsupported;
-        }
         if !draft.items.is_empty() {
             self.send_batch(host, namespace, echo, draft);
         }
@@ -292,10 +276,10 @@ impl Sender {
 
     /// Encodes a batch under the next id, and counts its items.
     fn seal(&mut self, host: &dyn Host, namespace: NamespaceId, echo: Wall, draft: Draft) -> (BytesMut, Batch) {
-        let Draft { list, encoding, items, offers, is_late, .. } = draft;
+        let Draft { list, items, offers, is_late, .. } = draft;
         let (id, founded) = (self.next_id(), host.view().regions.founded());
-        let mark = Some(host.view().namespaces.mark(namespace));
-        let frame = RegionFrame::Batch { id, founded, echo, namespace, items: &list, encoding, mark }.encode();
+        let mark = host.view().namespaces.mark(namespace);
+        let frame = RegionFrame::Batch { id, founded, echo, namespace, items: &list, mark }.encode();
         self.counted.sent_offers += offers;
         self.counted.sent_entries += items.len() as u64 - offers;
         self.sent_items += items.len() as u64;
@@ -315,7 +299,7 @@ impl Sender {
     fn offer_again(&mut self, host: &mut dyn Host, mut batch: Batch, echo: Wall) {
         let Some(lane) = self.lanes.get_mut(&batch.namespace) else { return };
         let local_marks = lane.flushes(host.view()).local_marks();
-        let mut draft = Draft { encoding: self.encoding, local_marks, ..Draft::default() };
+        let mut draft = Draft { local_marks, ..Draft::default() };
         batch.items.dedup_by_key(|sent| sent.hash);
         for Sent { hash, .. } in batch.items {
             if lane.backlog.offer_again(hash) {
@@ -403,9 +387,7 @@ impl Sender {
 
     /// Handles `RegionFrame::HeartbeatAnswer`.
     pub(super) fn on_heartbeat_answer(&mut self, host: &dyn Host, answer: RegionFrame<'_>) {
-        let RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: list, encoding, takes_fragments } =
-            answer
-        else {
+        let RegionFrame::HeartbeatAnswer { id, wall, is_outdated, namespaces: list } = answer else {
             return;
         };
         let Some((_, sent_at)) = self.heartbeat.take_if(|(open, _)| *open == id) else { return };
@@ -423,7 +405,7 @@ impl Sender {
             // Behind batches the two ways take different times, so the answer only bounds the offset.
             false => self.counted.clock_offset_ms.clamp(offset_if_read(Duration::ZERO), offset_if_read(took)),
         };
-        (self.echo, self.heard_at, self.encoding, self.takes_fragments) = (Some(wall), now, encoding, takes_fragments);
+        (self.echo, self.heard_at) = (Some(wall), now);
         let accepted: BTreeMap<_, _> = Beat::each(list).map(|beat| (beat.namespace, beat)).collect();
         let refusal = if is_outdated { LinkState::Removed } else { LinkState::OneSided };
         let behind = self.behind();
@@ -450,7 +432,7 @@ impl Sender {
         }
         let copies = host.rules(batch.namespace).map_or(0, |rules| rules.n);
         for (number, sent) in batch.items.iter().enumerate() {
-            let Sent { hash, version, is_probe, is_value } = *sent;
+            let Sent { hash, version, is_probe } = *sent;
             let mut turn = Turn { is_standby: false, due: now };
             let (verdict, cause) = match verdicts.get(number) {
                 Some(verdict) => (Verdict::of(*verdict), causes.get(number).and_then(|code| RefusalCause::of(*code))),
@@ -475,8 +457,7 @@ impl Sender {
                         lane.confirm(host, confirmation, batch.read_at);
                         lane.confirmations.push(host, batch.namespace, confirmation);
                     }
-                    let may_be_dropped = !is_probe && (is_value || cause.is_some());
-                    may_be_dropped.then(|| lane.on_confirmed(host, version.hlc, cause)).flatten()
+                    cause.filter(|_| !is_probe).inspect(|cause| lane.on_dropped(*cause, now))
                 }
                 Verdict::Later => {
                     let Some(item) = lane.backlog.get(hash) else { continue };
@@ -518,12 +499,6 @@ fn add_item(host: &mut dyn Host, lane: &mut Lane, hash: KeyHash, draft: &mut Dra
     }
     let is_evictable = host.rules(namespace).is_some_and(|rules| rules.may_evict(&gone));
     let is_lone = item.is_lone || host.has_lone_write(hash);
-    if item.step == Step::Send && !lane.knows_merge_rules() && host.needs_merge_rules(&KeyRef { namespace, hash, key })
-    {
-        lane.backlog.schedule(hash, Turn { is_standby: false, due: now + RETRY_AFTER.1 }, |_| {});
-        draft.unsupported += u64::from(lane.on_deferred(hash, Some(RefusalCause::Unsupported)).is_some());
-        return;
-    }
     let retry_after = match host.held(&KeyRef { namespace, hash, key }, item.step == Step::Send) {
         Held::Entry(entry) if covers(entry.version, item.version) => {
             let is_long = item.step == Step::Send && writes.is_empty() && entry.body.len() as u64 >= LONG_BYTES;

@@ -251,11 +251,6 @@ impl Replica {
             loads.expire_staged(now);
         }
     }
-
-    /// See `Memtable::set_demotes_stored`.
-    pub(crate) fn set_demotes_stored(&mut self, demotes: bool) {
-        self.table.set_demotes_stored(demotes);
-    }
 }
 
 /// The value in a loaded record; `None` if the record is damaged, or belongs to another version.

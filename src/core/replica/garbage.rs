@@ -11,11 +11,6 @@ use crate::wire::anti_entropy::GcItem;
 use crate::wire::peer::KeyRef;
 
 impl Replica {
-    /// See `Memtable::set_reclaims`.
-    pub(crate) fn set_reclaims(&mut self, is_on: bool) {
-        self.table.set_reclaims(is_on);
-    }
-
     /// See `Memtable::has_stream_to_trim`.
     #[inline]
     pub(crate) fn has_stream_to_trim(&self) -> bool {

@@ -153,10 +153,10 @@ impl Replica {
         let (is_linked, has_merge_rules) = before.map_or((false, false), |it| (it.is_linked, it.has_merge_rules));
         let evictable = namespace.eviction == Eviction::On;
         self.table.namespace(slot, evictable, namespace.n);
-        self.table.set_evicts_volatile(slot, namespace.evicts_volatile());
+        self.table.set_evicts_volatile(slot, namespace.eviction == Eviction::Volatile);
         self.table.retire_flushes(slot, retired, mark);
         self.table.set_quota(slot, namespace.memory_max.map(|most| most / u64::from(self.config.shards.max(1))));
-        self.table.set_trims_streams(slot, evictable || namespace.trim_acked());
+        self.table.set_trims_streams(slot, evictable || namespace.trim_acked);
         let rules = NamespaceRules {
             slot,
             n: namespace.n,
@@ -167,8 +167,8 @@ impl Replica {
             ttl_max: namespace.ttl_max,
             value_max: namespace.value_max,
             evictable,
-            evicts_volatile: namespace.evicts_volatile(),
-            merge: namespace.merge(),
+            evicts_volatile: namespace.eviction == Eviction::Volatile,
+            merge: namespace.merge,
             ack: namespace.ack,
             has_leased_reads: live && namespace.has_leased_reads(),
             is_linked,

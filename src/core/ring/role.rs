@@ -196,11 +196,6 @@ impl RoleMap {
         self.roles.is_empty()
     }
 
-    /// First 8 bytes of blake3 over the map's encoding: equal maps have equal digests. O(len); ask once per change.
-    pub fn digest(&self) -> u64 {
-        super::digest_of(self)
-    }
-
     /// Records `role` for `node` unless the known role outranks it; returns whether something changed. `role` must
     /// satisfy [`Role::check`], or peers refuse the map.
     pub fn set(&mut self, node: NodeId, role: Role, version: Version) -> bool {
@@ -316,7 +311,7 @@ mod tests {
             for b in &states {
                 let both = joined(a, b);
                 assert_eq!(both, joined(b, a));
-                assert_eq!(both.digest(), joined(b, a).digest());
+                assert_eq!(crate::ring::digest_of(&both), crate::ring::digest_of(&joined(b, a)));
                 for c in &states {
                     assert_eq!(joined(&both, c), joined(a, &joined(b, c)));
                 }
@@ -346,7 +341,7 @@ mod tests {
 
     #[test]
     fn maps_that_differ_in_anything_have_other_digests_and_survive_the_wire() {
-        let mut digests: Vec<u64> = states().iter().map(RoleMap::digest).collect();
+        let mut digests: Vec<u64> = states().iter().map(crate::ring::digest_of).collect();
         digests.sort_unstable();
         digests.dedup();
         assert_eq!(digests.len(), states().len());

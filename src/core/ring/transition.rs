@@ -188,11 +188,6 @@ impl LayoutHistory {
         if self.all_at(Stage::Synced, roles) { self.layouts.last() } else { self.layouts.first() }
     }
 
-    /// First 8 bytes of blake3 over the encoding: equal histories have equal digests. O(members).
-    pub fn digest(&self) -> u64 {
-        super::digest_of(self)
-    }
-
     /// Adds `layout` if its epoch is above the newest one's, and returns whether it did. If two layouts are active
     /// already, it replaces the newer one. All stages are reset.
     pub fn propose(&mut self, layout: Layout) -> bool {

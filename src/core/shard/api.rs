@@ -25,6 +25,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 impl Shard {
+    /// The features that are on.
+    pub fn features_on(&self) -> crate::features::FeatureSet {
+        self.cx.view.on
+    }
+
     /// Answers a request synchronously if it needs no other node and no disk, or asks only for this replica's vote.
     /// Returns `true` if the caller has its reply.
     pub fn answer_now(

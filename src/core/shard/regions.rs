@@ -18,7 +18,6 @@ use crate::replica::{NamespaceRules, Replica};
 use crate::storage::{NamespaceSlot, Watermarks};
 use crate::tier::loads::Staged;
 use crate::time::{Mono, Now, Wall};
-use crate::value::merge_rules::needs_merge_rules;
 use crate::value::{Body, Entry, Hlc, Version};
 use crate::view::View;
 use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind, framed};
@@ -216,12 +215,6 @@ impl Host for ShardHost<'_> {
             || replica.counted(crate::stats::ShardStats::default()).ghosts > 0
             || partitions
                 .any(|partition| replica.watermarks(rules.slot, PartitionId(partition)) != Watermarks::default())
-    }
-
-    fn needs_merge_rules(&mut self, key: &KeyRef<'_>) -> bool {
-        let large = self.cx.replica.slot(key.namespace).and_then(|slot| self.cx.replica.large(slot, key));
-        large.is_some_and(|large| large.has_merge_state())
-            || matches!(self.held(key, true), Held::Entry(entry) if needs_merge_rules(entry.value()))
     }
 
     fn has_lone_write(&self, hash: KeyHash) -> bool {

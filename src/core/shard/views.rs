@@ -4,7 +4,6 @@
 use super::Shard;
 use super::waiters::send_vote;
 use crate::context::Context;
-use crate::features::Feature;
 use crate::id::{ActorId, NodeId};
 use crate::namespace::Known;
 use crate::outbox::ShardOutbox;
@@ -63,7 +62,6 @@ impl Shard {
         }
         transfer::empty_assigned(cx, view);
         let old = cx.set_view(view);
-        self.coordinator.remember_features(now.mono, &old);
         self.learn_namespaces(view, out);
         self.cx.on_view_for_leases(&old, out);
         if view.resets > old.resets {
@@ -148,8 +146,6 @@ impl Shard {
 
     fn learn_namespaces(&mut self, view: &View, out: &mut dyn ShardOutbox) {
         let cx = &mut self.cx;
-        cx.replica.set_reclaims(view.is_on(Feature::Reclaim) || view.all_know(Feature::Reclaim));
-        cx.replica.set_demotes_stored(view.is_on(Feature::LargeStores));
         view.namespaces.retirements().for_each(|(_, it)| cx.replica.reject_messages_before(it.swept_at));
         for known in view.namespaces.all() {
             let Known { id, namespace, live, mark, .. } = known;

@@ -47,8 +47,6 @@ const FAILED: u64 = u64::MAX;
 pub(super) struct Cold {
     ring: RingFile,
     in_use: InUse,
-    /// Every node can restore a store that is larger than memory.
-    demotes_stored: bool,
     /// Key hashes with a change that the store has not got yet.
     changed: SeededMap<u64, ()>,
     /// Key hashes with a write that the store has not confirmed, and its ticket.
@@ -102,7 +100,6 @@ impl Memtable {
         self.cold = Some(Box::new(Cold {
             ring: RingFile::new(config, self.limit()),
             in_use,
-            demotes_stored: false,
             changed: SeededMap::with_hasher(FixedState::with_seed(seed)),
             storing: SeededMap::with_hasher(FixedState::with_seed(seed)),
             wanted: Vec::new(),
@@ -133,16 +130,9 @@ impl Memtable {
         self.cold.as_mut().map(|cold| &mut cold.ring)
     }
 
-    /// Sets whether values of durable namespaces are demoted. Their store may then exceed the memory.
-    pub(crate) fn set_demotes_stored(&mut self, demotes: bool) {
-        if let Some(cold) = &mut self.cold {
-            cold.demotes_stored = demotes;
-        }
-    }
-
     /// The smallest value of a durable namespace that is demoted; `None`: none is.
     pub(crate) fn stored_value_min(&self) -> Option<u32> {
-        self.cold.as_ref().filter(|cold| cold.demotes_stored).map(|cold| cold.ring.value_min())
+        self.cold.as_ref().map(|cold| cold.ring.value_min())
     }
 
     /// `stats` with the figures of stubs and of the ring file.
@@ -232,7 +222,7 @@ impl Memtable {
         let Some(cold) = self.cold.as_ref().filter(|_| self.suits_tier(header)) else { return Demotable::Never };
         if self.entries.is_stored(header.namespace()) {
             let is_unconfirmed = cold.changed.contains_key(&header.hash) || cold.storing.contains_key(&header.hash);
-            return match (cold.demotes_stored && header.is_in_store(), is_unconfirmed) {
+            return match (header.is_in_store(), is_unconfirmed) {
                 (false, _) => Demotable::Never,
                 (true, true) => Demotable::Soon,
                 (true, false) => Demotable::Now(Target::Store),
@@ -391,7 +381,7 @@ impl Memtable {
     fn demote_unevictable(&mut self, budget: &mut usize) -> bool {
         let is_due = |table: &Self| {
             let used = table.entries.log.class_bytes(Class::Held) - table.entries.log.class_waste(Class::Held);
-            table.cold.as_ref().is_some_and(|cold| cold.demotes_stored && cold.next_round_at <= table.entries.wall)
+            table.cold.as_ref().is_some_and(|cold| cold.next_round_at <= table.entries.wall)
                 && used + table.large_bytes(false)
                     > table.unevictable_limit(super::Reserve::Keep) / 100 * DEMOTE_PERCENT
         };
@@ -410,7 +400,7 @@ impl Memtable {
     /// Returns whether it demoted any. Moves only records with a segment of their own.
     #[cold]
     pub(super) fn demote_for_write(&mut self) -> bool {
-        if !self.cold.as_ref().is_some_and(|cold| cold.demotes_stored) {
+        if self.cold.is_none() {
             return false;
         }
         let (mut freeing, mut visited) = (0, 0);

@@ -48,8 +48,6 @@ pub(crate) struct ReclaimRequest {
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
-    /// All members know the mutation.
-    is_on: bool,
     listed: VecDeque<Listed>,
     /// The partitions that may have a field with an expiry, for the next pass and for the running one.
     marked: [u64; MARKS / 64],
@@ -87,11 +85,6 @@ impl Reclaim {
         true
     }
 
-    /// Sets whether the mesh can run the mutation.
-    pub(super) fn set_on(&mut self, is_on: bool) {
-        self.is_on = is_on;
-    }
-
     /// Whether `next_request` has work.
     #[inline]
     pub(super) fn has_listed(&self) -> bool {
@@ -112,7 +105,7 @@ impl Reclaim {
         slot: NamespaceSlot,
         hash: KeyHash,
     ) -> bool {
-        let trims = self.is_on && entries.namespaces[usize::from(slot.0)].is_some_and(|it| it.trims_streams);
+        let trims = entries.namespaces[usize::from(slot.0)].is_some_and(|it| it.trims_streams);
         let Some(stream) = large.get(slot, hash).filter(|large| trims && large.is_stream()) else { return false };
         self.is_listed(slot, hash) || !stream.reclaimable(entries.wall, 1).is_empty() && self.list(slot, hash, true)
     }
@@ -129,7 +122,7 @@ impl Reclaim {
         let is_half_full = |namespace: &Namespace| namespace.bytes > namespace.quota / 2;
         let is_tight = is_memory_half_full || entries.namespaces.iter().flatten().any(is_half_full);
         let pause = if is_tight { TIGHT_PASS_EVERY } else { PASS_EVERY };
-        self.is_on && !self.has_pass() && entries.wall >= self.passed_at + pause
+        !self.has_pass() && entries.wall >= self.passed_at + pause
     }
 
     /// Begins a pass, and lists the streams of the namespaces that are `full` and have no eviction.
@@ -208,7 +201,7 @@ impl Reclaim {
             }
             false => (Kind::Hash, expires_within(held.entry.value(), Wall(0)..=now)),
         };
-        if !has_dead || !self.is_on {
+        if !has_dead {
             return None;
         }
         if let Some((_, at)) = listed.requested.filter(|(requested, _)| *requested == version) {

@@ -16,7 +16,7 @@ use crate::stats::ShardStats;
 use crate::time::{Mono, Now, Wall};
 use crate::value::Hlc;
 use crate::view::View;
-use crate::wire::control::{self, ClientControl, ControlReply, Meta, NodeStatus, PeerControl};
+use crate::wire::control::{self, ClientControl, ControlReply, NodeStatus, PeerControl};
 use crate::wire::frame::Decoder;
 use crate::wire::hello::NodeHello;
 use bytes::BytesMut;
@@ -52,8 +52,6 @@ struct Process {
     paused_until: Mono,
     /// Whether its imagined shards get their partitions.
     moves: bool,
-    /// Whether it is of a version without features.
-    older: bool,
     /// The statistics of its imagined shards. `None`: it gets none.
     stats: Option<ShardStats>,
     /// The values that the owners refuse in its handbacks.
@@ -123,20 +121,6 @@ impl NodeOutbox for Collected {
     }
 }
 
-/// Leaves out the fields that a node without features neither sends nor reads. Returns whether it knows the message.
-fn leave_out_features(message: &mut PeerControl) -> bool {
-    match message {
-        PeerControl::MetaDigest { features, healing, .. } => (*features, *healing) = (None, None),
-        PeerControl::MetaSync(meta) => (meta.features, meta.healing) = (None, None),
-        PeerControl::Ping { .. } | PeerControl::Pong { .. } => {}
-        PeerControl::StateDigest(_)
-        | PeerControl::StatePull(_)
-        | PeerControl::StateRetry(_)
-        | PeerControl::StateChanges(_) => return false,
-    }
-    true
-}
-
 fn decoded<T: control::Message>(frame: &[u8]) -> T {
     let (_, id, mut decoder) = Decoder::start(frame).expect("encoded by this rig");
     control::decode(id, &mut decoder).expect("encoded by this rig")
@@ -183,13 +167,6 @@ impl ControlRig {
         config
     }
 
-    /// Lets a mesh start with its features off, as one that was upgraded: no node waits for others before it founds a
-    /// mesh, though it has a seed.
-    pub fn leave_features_off(config: &mut NodeConfig) {
-        config.cluster.bootstrap_expect = 1;
-        config.seeds.push(Self::address(99));
-    }
-
     /// Where node `number` listens.
     pub fn address(number: u16) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, 1], 7000 + number))
@@ -217,7 +194,6 @@ impl ControlRig {
             disk: true,
             paused_until: Mono::default(),
             moves: true,
-            older: false,
             stats: None,
             handed_back: HandedBack::default(),
             reports: true,
@@ -321,11 +297,6 @@ impl ControlRig {
         self.processes[index].keeps = keeps;
     }
 
-    /// From now on the process is one of a version without features. Set before anything runs.
-    pub fn set_older(&mut self, index: Index) {
-        self.processes[index].older = true;
-    }
-
     /// From now on the process gets these statistics at each timeout.
     pub fn set_stats(&mut self, index: Index, stats: ShardStats) {
         self.processes[index].stats = Some(stats);
@@ -342,7 +313,7 @@ impl ControlRig {
         self.report(index);
     }
 
-    /// How often a node received another one's state or changes.
+    /// How often a node received another one's changes.
     pub fn syncs(&self) -> u64 {
         self.syncs
     }
@@ -434,12 +405,6 @@ impl ControlRig {
         let caller = Caller { link: 1, id: 1 };
         self.input(index, NodeInput::Client { caller, admin, request });
         self.processes[index].replies.pop().expect("every caller gets a reply")
-    }
-
-    /// A process is sent this state by another one.
-    pub fn tell(&mut self, to: Index, from: Index, state: Meta) {
-        let from = self.processes[from].config.node;
-        self.input(to, NodeInput::Peer { from, message: PeerControl::MetaSync(Box::new(state)) });
     }
 
     /// An input from outside the rig.
@@ -534,21 +499,12 @@ impl ControlRig {
             }
             Event::Gossip { packet, .. } => self.input(to, NodeInput::Gossip(&packet)),
             Event::Control { from, frame, .. } => {
-                let mut message = decoded(&frame);
-                let is_older = |it: &Process| it.alive && it.older && it.config.node == from;
-                if (self.processes[to].older || self.processes.iter().any(is_older))
-                    && !leave_out_features(&mut message)
-                {
-                    return;
-                }
-                self.syncs += u64::from(matches!(message, PeerControl::MetaSync(_) | PeerControl::StateChanges(_)));
+                let message = decoded(&frame);
+                self.syncs += u64::from(matches!(message, PeerControl::StateChanges(_)));
                 self.input(to, NodeInput::Peer { from, message });
             }
             Event::Hello { from, .. } => {
-                let (mut hello, wall) = (self.processes[from].node.hello(), self.now_of(from).wall);
-                if self.processes[from].older || self.processes[to].older {
-                    (hello.version, hello.features) = Default::default();
-                }
+                let (hello, wall) = (self.processes[from].node.hello(), self.now_of(from).wall);
                 self.input(to, NodeInput::PeerHello { hello, wall });
             }
             Event::Report { report, .. } => self.input(to, NodeInput::Report(report)),

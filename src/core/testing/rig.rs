@@ -61,10 +61,6 @@ pub struct RigConfig {
     pub namespaces: Vec<Namespace>,
     /// Every draw comes from here.
     pub seed: u64,
-    /// The features that are on.
-    pub features: FeatureSet,
-    /// The features that the nodes know.
-    pub known: FeatureSet,
     /// All nodes are near each other.
     pub is_one_zone: bool,
     /// A key's Redis slot selects its partition.
@@ -91,8 +87,6 @@ impl Default for RigConfig {
             tier: None,
             namespaces: Vec::new(),
             seed: 1,
-            features: FeatureSet::all(),
-            known: FeatureSet::all(),
             is_one_zone: false,
             has_slots: false,
         }
@@ -518,7 +512,7 @@ impl Rig {
                 up,
                 passed_over: self.passed_over.contains(&(node, whom)),
                 near: whom == node || self.config.is_one_zone,
-                features: self.config.known,
+                features: FeatureSet::all(),
             }
         };
         let known = &self.nodes[node];
@@ -545,7 +539,7 @@ impl Rig {
             refuses_tokens: false,
             state: if is_member { known.state } else { ReplicaState::Fallback },
             fence: known.fence,
-            on: self.config.features,
+            on: FeatureSet::all(),
             time: Some(known.time),
             time_is_guess: known.time_is_guess,
         }

@@ -3,18 +3,15 @@
 use super::requests::mutations::{answered, edit, members, push};
 use super::schedules::{A, B, C, MILLI, assert_written};
 use super::transactions::sender::Sender;
-use crate::features::{Feature, FeatureSet};
 use crate::id::NodeId;
-use crate::input::ShardInput;
 use crate::namespace::{Ack, Eviction, Namespace};
 use crate::testing::rig::node_id;
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::value::{End, Kind, ListChange, MutationOp};
-use crate::view::View;
 use crate::wire::anti_entropy::Exchange;
 use crate::wire::client::{Status, Ttl};
 use crate::wire::peer::{PeerMessage, ReplicaState, ReplicationKind};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 const KEPT: &str = "kept";
 /// Garbage is collected within this time, if it may be.
@@ -169,20 +166,6 @@ fn garbage_on_a_disk_stays_until_all_members_know_a_later_life_stamp() {
         rig.run_for(COLLECTED / 5);
     }
     assert_eq!(entries(&rig), [0; 3]);
-}
-
-#[test]
-fn garbage_stays_beside_a_node_of_an_older_version() {
-    let mut rig = eager(3, Ack::Mem);
-    let older: FeatureSet = Feature::ALL.into_iter().filter(|it| *it != Feature::EarlyCollection).collect();
-    for node in [A, B, C] {
-        let mut view = View::clone(rig.nodes[node].view.as_ref().unwrap());
-        (view.members[C].features, view.on) = (older, older);
-        rig.input(node, b"", |shard, now, out| shard.handle(now, ShardInput::View(Arc::new(view)), out));
-    }
-    make_garbage(&mut rig);
-    rig.run_for(COLLECTED);
-    assert_eq!(entries(&rig), [4; 3]);
 }
 
 /// Holds back the writes to `node` that `send` causes.

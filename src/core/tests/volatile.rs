@@ -15,7 +15,7 @@ const DAY: Ttl = Ttl::Millis(86_400_000);
 const HINTS_END: Duration = Duration::from_secs(12 * 60);
 
 fn rig(ack: Ack) -> Rig {
-    let namespaces = vec![Namespace { ack, ..Namespace::new("mixed") }.with_eviction_name("volatile").unwrap()];
+    let namespaces = vec![Namespace { ack, eviction: crate::namespace::Eviction::Volatile, ..Namespace::new("mixed") }];
     let mut rig = Rig::new(RigConfig { memory: 1 << 20, partitions: 4, disks: 3, namespaces, ..RigConfig::default() });
     rig.run_for(Duration::from_secs(6));
     rig

@@ -3,7 +3,6 @@
 
 use super::schedules::{A, B, C, assert_written};
 use crate::{
-    features::{Feature, FeatureSet},
     namespace::{Ack, Eviction, Namespace},
     testing::{Call, Fate, Rig, RigConfig, tier::TierMode},
     tier::{TierConfig, directory::Directory},
@@ -237,15 +236,4 @@ fn a_store_that_fits_restores_into_memory_unless_a_quota_may_be_too_small() {
     assert_eq!((rig.tier_stats(A).cold_entries, rig.tier_stats(A).loads), (400, 0));
     fill(&mut rig, "limited", 400..800);
     assert_restores(&mut rig, "limited", 0..800);
-}
-
-#[test]
-fn a_durable_namespace_stays_within_memory_until_the_upgrade_is_final() {
-    let features: FeatureSet = Feature::ALL.into_iter().filter(|it| *it != Feature::LargeStores).collect();
-    let mut rig = Rig::new(RigConfig { features, ..config(1) });
-    let put = |key: u32| Call::put(key.to_be_bytes(), value(key)).within("orders");
-    let refused = (0..KEYS).find(|key| rig.call(A, &put(*key)).status == Status::OutOfMemory).unwrap();
-    assert_eq!(rig.tier_stats(A).demotions, 0);
-    rig.config.tier = None;
-    assert_restores(&mut rig, "orders", 0..refused);
 }

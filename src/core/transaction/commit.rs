@@ -186,7 +186,7 @@ impl Transaction {
 
     /// The times for a step on a key. Owners remember only those of a step that `writes`.
     pub(super) fn times_for(&self, writes: bool) -> Option<ScriptTimes> {
-        let times = self.times.filter(|_| self.limits.has_long_effects)?;
+        let times = self.times?;
         Some(if writes { times } else { ScriptTimes { last: 0, ..times } })
     }
 

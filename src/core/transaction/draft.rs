@@ -211,12 +211,10 @@ impl Draft {
     }
 
     /// Whether the draft has only a placeholder, but the effect of `touch` must carry the value.
-    pub(super) fn needs_value_to_touch(&self, has_long_effects: bool) -> bool {
+    pub(super) fn needs_value_to_touch(&self) -> bool {
         let expires_soon = |stored: &Stored| stored.expires_at.is_some_and(|at| at < self.setting.now + EXPIRES_SOON);
         let is_string_placeholder = self.is_placeholder && self.kind.is_none();
-        is_string_placeholder
-            && !self.is_changed
-            && (!has_long_effects || self.current.as_ref().is_some_and(expires_soon))
+        is_string_placeholder && !self.is_changed && self.current.as_ref().is_some_and(expires_soon)
     }
 
     /// The value as a plain read returns it: a counter as text, and a hash without its expiries. With
@@ -339,12 +337,11 @@ impl Draft {
         let is_edit = !matches!(mutation.change, MutationOp::Query(_))
             && !matches!(mutation.kind, Kind::Counter | Kind::HyperLogLog);
         let fits_kind = || Kind::of_value(value) == Some(mutation.kind);
-        let grows = |large_from: u32| {
-            value.len() > FLAT_FACTOR * large_from as usize
+        let grows = || {
+            value.len() > FLAT_FACTOR * rules.large_from as usize
                 || may_outgrow(value.len(), mutation.encode().len(), rules.value_max)
         };
-        is_large(value) && fits_kind()
-            || is_edit && (self.current.is_none() || fits_kind()) && rules.large_from.is_some_and(grows)
+        is_large(value) && fits_kind() || is_edit && (self.current.is_none() || fits_kind()) && grows()
     }
 
     /// The step that runs a mutation at an owner. `with_changes`: the owner may lack this draft's earlier mutations.
@@ -643,8 +640,7 @@ impl Draft {
     /// Whether the effect may need parts. It costs nothing to ask.
     pub(super) fn has_long_effect(&self, limits: &Limits) -> bool {
         let is_collection = self.kind_of_delta().is_some_and(|kind| !matches!(kind, Kind::Counter | Kind::HyperLogLog));
-        let may_have_parts = limits.has_long_effects && self.setting.rules.large_from.is_some();
-        may_have_parts && is_collection && self.has_many_changes(limits)
+        is_collection && self.has_many_changes(limits)
     }
 
     /// Whether the effect travels as `take_part` and `last_part` give it, in place of `with_effect`.

@@ -380,8 +380,7 @@ impl Transaction {
 
     /// Whether a new expiry for this open key needs `Access::Read`, and not only `Access::Metadata`.
     pub fn needs_value_to_touch(&mut self, key: &Key, estimate: impl FnOnce() -> Wall) -> bool {
-        let is_on = self.limits.has_long_effects;
-        self.with_draft(key, Access::Metadata, estimate, |draft| draft.needs_value_to_touch(is_on)).unwrap_or(true)
+        self.with_draft(key, Access::Metadata, estimate, |draft| draft.needs_value_to_touch()).unwrap_or(true)
     }
 
     /// Begins the next program of a group. Its writes do not derive from the reads of earlier ones.

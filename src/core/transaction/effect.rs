@@ -175,7 +175,7 @@ impl<'a> Effect<'a> {
             let value = typed.encode()?;
             let is_patchable = |held: &&Entry<'_>| kind_of(held) == Some(mutation.kind) && resumes.is_none();
             let patch = held.filter(is_patchable).filter(|_| delta.start == Start::Continue);
-            let patch = patch.and_then(|held| Patch::encode(held.version, ours, bytes, &typed, &value, Some(at), None));
+            let patch = patch.and_then(|held| Patch::encode(held.version, ours, bytes, &typed, &value, at, None));
             Some((entry(Some(value.into()), typed.expires_at()), patch))
         };
         if delta.start == Start::Replace {

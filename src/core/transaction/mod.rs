@@ -59,8 +59,6 @@ pub(crate) const LIST_TICKS: u64 = 512;
 /// The sizes at which a transaction changes its ways. The simulator lowers them, so that a few keys take every path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Whether the feature `long-effects` is on.
-    pub has_long_effects: bool,
     /// An effect with more changed names or bytes travels in parts of this size.
     pub part_names: usize,
     /// See `part_names`.
@@ -73,7 +71,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { has_long_effects: false, part_names: 1_000, part_bytes: 1 << 20, locked_keys: 32, placeholder_from: 512 }
+        Self { part_names: 1_000, part_bytes: 1 << 20, locked_keys: 32, placeholder_from: 512 }
     }
 }
 

@@ -5,11 +5,10 @@
 //! its changes along. So any owner can serve any mutation, and no entry changes before the commit.
 
 use super::changes::{change_bytes, next_change, put_change};
-use super::step::{Step, Writer};
-use crate::id::ActorId;
+use super::step::Writer;
 use crate::time::Wall;
 use crate::value::crdt::Reader;
-use crate::value::large::{Edits, SnapshotId};
+use crate::value::large::Edits;
 use crate::value::merge_rules::DerivedWrites;
 use crate::value::mutation::put;
 use crate::value::{Hlc, MutationResult, Version};
@@ -52,20 +51,6 @@ impl<'a> Try<'a> {
             mutation: rest.0,
         })
     }
-}
-
-/// The step that runs a query on a draft without changes. At an owner without `SnapshotQuery`, such a draft serves as
-/// the snapshot `id`. Only the step that `opens` it creates it.
-pub fn read_step(id: SnapshotId, query: &[u8], opens: bool) -> Vec<u8> {
-    let (at, actor) = (Hlc::at(id.wall), ActorId(id.reader));
-    let (base, changes) = (Some(id.version), opens.then_some(query));
-    let before = Version { hlc: at, actor };
-    Step::Try(Try { base, states: [id.reader; 2], before, at, wall: id.wall, changes, mutation: query }).encode()
-}
-
-/// The result in the reply to `read_step`, and whether the draft has another version than the step has named.
-pub fn read_result(body: &[u8]) -> Option<(MutationResult, bool)> {
-    Tried::decode(body).map(|tried| (tried.result, tried.is_stale))
 }
 
 /// The body of the reply to a `Try`.

@@ -290,7 +290,7 @@ fn revision(rest: &mut Reader<'_>) -> Option<Option<Revision>> {
     Some(if tag == 0 { None } else { Some(Revision { version: rest.version()?, is_live: tag == 2 }) })
 }
 
-/// Reads the times at the end of a step, which older senders lack. The outer `None`: the bytes are cut off.
+/// Reads the times at the end of a step, if it has any. The outer `None`: the bytes are cut off.
 fn times(rest: &mut Reader<'_>) -> Option<Option<ScriptTimes>> {
     Some(if rest.0.is_empty() { None } else { Some(ScriptTimes { first: rest.u64()?, last: rest.u64()? }) })
 }
@@ -434,8 +434,8 @@ pub struct Rules {
     pub is_durable: bool,
     /// The flush timestamp that the node knows.
     pub flushed: Hlc,
-    /// The size above which a collection moves into a B-tree; `None` until the feature is on.
-    pub large_from: Option<u32>,
+    /// The size above which a collection moves into a B-tree.
+    pub large_from: u32,
     /// Derived writes follow `value::merge_rules`.
     pub has_merge_rules: bool,
     /// The merge rules are those for sessions.
@@ -463,8 +463,7 @@ pub struct KeyState<'a> {
     pub script_time: Option<u64>,
 }
 
-/// The byte before the value of a `KeyState`, if it has a value, or if it `may_be_evicted`. Older senders take every
-/// byte but the first as "no value".
+/// The byte before the value of a `KeyState`, if it has a value, or if it `may_be_evicted`.
 const HAS_VALUE: u8 = 1;
 const MAY_BE_EVICTED: u8 = 2;
 /// `KeyState::script_time` and one of the other bytes follow. Only a step with times gets it.
@@ -489,7 +488,7 @@ impl<'a> KeyState<'a> {
         out.u8(write_quorum)
             .u8(u8::from(is_durable) | u8::from(has_merge_rules) << 1 | u8::from(has_sessions) << 2)
             .u64(flushed.0)
-            .optional(large_from.map(u64::from))
+            .optional(Some(large_from.into()))
             .revision(self.revision)
             .u8(self.reservation.is_some());
         if let Some(reservation) = self.reservation {
@@ -518,7 +517,7 @@ impl<'a> KeyState<'a> {
                 has_sessions: rest.0.first()? & 4 != 0,
                 is_durable: rest.u8()? & 1 != 0,
                 flushed: Hlc(rest.u64()?),
-                large_from: optional(rest)?.and_then(|bytes| bytes.try_into().ok()),
+                large_from: optional(rest)?.and_then(|bytes| bytes.try_into().ok()).unwrap_or(u32::MAX),
             },
             revision: revision(rest)?,
             reservation: if flag(rest)? { Some(reservation(rest)?) } else { None },

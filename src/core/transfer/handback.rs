@@ -16,7 +16,6 @@ use super::set_aside::SetAside;
 use crate::context::Context;
 use crate::context::ledger::Account;
 use crate::context::ownership::unowned;
-use crate::features::Feature;
 use crate::hints::is_over;
 use crate::id::{KeyHash, NodeId, PartitionId};
 use crate::limits::{self, WRITE_TIMEOUT};
@@ -372,11 +371,7 @@ impl Run {
                 sent.is_postponed = true;
                 continue;
             }
-            let kind = match (self.order.is_foreign, owner.knows(Feature::SelfHealing)) {
-                (true, _) => ReplicationKind::REPAIR,
-                (false, true) => ReplicationKind::Handback,
-                (false, false) => ReplicationKind::Hint,
-            };
+            let kind = if self.order.is_foreign { ReplicationKind::REPAIR } else { ReplicationKind::Handback };
             let (id, to) =
                 (cx.background_ids.next(), PeerShard { node: owner.node, shard: partition.0 % owner.shards.max(1) });
             out.send(to, &PeerMessage::Replicate { id, header, key, entry: *entry, fallback_for: None, kind });

@@ -1,6 +1,6 @@
 //! Typed values: a counter, hash, set, sorted set, list, HyperLogLog or stream, encoded as a state-based CRDT.
 //!
-//! The memtable, disks, hints and older nodes treat a typed value as a string. The value records the mutations that it
+//! The memtable, disks and hints treat a typed value as a string. The value records the mutations that it
 //! has seen as *runs*. A run is an unbroken series of mutations by one process, like an entry of a version vector. So a
 //! removed element needs no tombstone, and copies that diverged can be merged (`join`). An element has a *name*: a hash
 //! field, a set member, a list position or a stream key. All integers are big-endian:

@@ -7,7 +7,7 @@
 
 mod codec;
 
-pub use codec::{feature_of, is_query};
+pub use codec::is_query;
 pub(crate) use codec::{is_delta, is_for_collection, put};
 
 use super::crdt::{Changes, Head, Kind, Run, Typed, is_emptied};

@@ -1,7 +1,7 @@
 //! Decides from a mutation and its result whether it was a no-op, such as a pop from an empty list.
 //!
-//! Watchers, client-side caches and keyspace notifications must not report no-ops. The result alone decides, so this
-//! also works when a node of an older version ran the mutation. If in doubt, a mutation counts as a change.
+//! Watchers, client-side caches and keyspace notifications must not report no-ops. The result alone decides. If in
+//! doubt, a mutation counts as a change.
 //!
 //! As in Redis, `HSET` with the old value and an increment by 0 are changes. A consumer that asks for stream entries
 //! and gets none changes nothing, although the stream records the time of the request.

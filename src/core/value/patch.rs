@@ -2,24 +2,24 @@
 //!
 //! A replica with exactly the base version applies the mutation, and verifies the result by a checksum. Any other
 //! replica asks for the whole value. So a change to one field of a large hash sends only that field. A patch is never
-//! stored, and goes only to nodes that support typed values.
+//! stored.
 //!
-//! A *short* checksum covers only the header, the written elements and the total length. That is enough because a
-//! version identifies its content, and it avoids hashing every byte. Nodes that support streams also support short
-//! checksums.
+//! The checksum covers only the header, the written elements and the total length. That is enough because a version
+//! identifies its content, and it avoids hashing every byte.
 //!
-//! An *empty* patch has no mutation: it gives the held value a new version and expiry. Older nodes cannot apply it, and
-//! ask for the whole value.
+//! An *empty* patch has no mutation: it gives the held value a new version and expiry.
 //!
-//! A mutation of a stream records the time, so its patch carries the coordinator's (feature `exact-times`).
+//! A mutation of a stream records the time, so its patch carries the coordinator's.
 
-use super::crdt::{Reader, Typed, first};
+use super::crdt::{Reader, Typed};
 use super::merge_rules::MergeTime;
 use super::mutation::{Base, Mutation, run};
 use super::register::{Body, Entry};
 use crate::time::Wall;
 use crate::version::Version;
 
+/// A flag that nodes of 0.1.4 need. Without it they take the checksum for that of the whole value.
+const SHORT_SUM: u8 = 2;
 /// Smaller values are sent whole, because a possible extra round trip costs more than their bytes.
 pub(crate) const FROM_BYTES: usize = 512;
 
@@ -30,8 +30,6 @@ pub struct Patch<'a> {
     base: Version,
     /// Whether the mutation continued the coordinator's run.
     ours: bool,
-    /// Whether the checksum is a short one.
-    short: bool,
     /// The checksum of the resulting value.
     sum: u64,
     /// The coordinator's time; zero unless the mutation reads it.
@@ -45,21 +43,21 @@ pub struct Patch<'a> {
 
 impl<'a> Patch<'a> {
     /// Encodes the patch from the version `base` to `value`, the encoding of `typed`. `None`: a patch would not save
-    /// enough bytes. `short` is the mutation's version, if the patch should have a short checksum.
+    /// enough bytes. `at` is the mutation's version.
     pub fn encode(
         base: Version,
         ours: bool,
         mutation: &[u8],
         typed: &Typed<'_>,
         value: &[u8],
-        short: Option<Version>,
+        at: Version,
         wall: Option<Wall>,
     ) -> Option<Vec<u8>> {
         if value.len() < FROM_BYTES || mutation.len() > value.len() / 2 {
             return None;
         }
-        let mut out = vec![u8::from(ours) | u8::from(short.is_some()) << 1 | u8::from(wall.is_some()) << 2];
-        for number in [base.hlc.0, base.actor.0, short.map_or_else(|| sum(value), |at| typed.sum_of(at))] {
+        let mut out = vec![u8::from(ours) | SHORT_SUM | u8::from(wall.is_some()) << 2];
+        for number in [base.hlc.0, base.actor.0, typed.sum_of(at)] {
             out.extend_from_slice(&number.to_be_bytes());
         }
         out.extend(wall.into_iter().flat_map(|wall| wall.0.to_be_bytes()));
@@ -84,7 +82,6 @@ impl<'a> Patch<'a> {
         let flags = rest.u8()?;
         Some(Self {
             ours: flags & 1 == 1,
-            short: flags & 2 == 2,
             has_merge_rules: flags & 8 == 8,
             is_session: flags & 16 == 16,
             base: rest.version()?,
@@ -115,16 +112,8 @@ impl<'a> Patch<'a> {
             expires_at: None,
         };
         let typed = run(&mutation, &base, at).ok()?.1?;
-        if self.short {
-            return if typed.sum_of(at) == self.sum { typed.encode() } else { None };
-        }
-        let value = typed.encode()?;
-        (sum(&value) == self.sum).then_some(value)
+        if typed.sum_of(at) == self.sum { typed.encode() } else { None }
     }
-}
-
-fn sum(value: &[u8]) -> u64 {
-    first(&blake3::hash(value))
 }
 
 #[cfg(test)]
@@ -163,15 +152,13 @@ mod tests {
         let after = run_on(Some(held), &mutation, stamp(20));
         let other = run_on(None, &put(&fields[1..]), stamp(10));
         let typed = Typed::decode(&after).unwrap();
-        for short in [None, Some(stamp(20))] {
-            let encode = |mutation: &[u8]| Patch::encode(held.version, true, mutation, &typed, &after, short, None);
-            let bytes = encode(&mutation).expect("one field of a hundred is worth it");
-            assert!(bytes.len() < 60, "{}", bytes.len());
-            let patch = Patch::decode(&bytes).unwrap();
-            assert_eq!(patch.apply(&held, stamp(20)).as_deref(), Some(&after[..]));
-            assert_eq!(patch.apply(&entry(stamp(11), &before), stamp(20)), None);
-            assert_eq!(patch.apply(&entry(stamp(10), &other), stamp(20)), None, "the sum does not fit");
-            assert_eq!(encode(&put(&fields)), None, "as long as the value");
-        }
+        let encode = |mutation: &[u8]| Patch::encode(held.version, true, mutation, &typed, &after, stamp(20), None);
+        let bytes = encode(&mutation).expect("one field of a hundred is worth it");
+        assert!(bytes.len() < 60, "{}", bytes.len());
+        let patch = Patch::decode(&bytes).unwrap();
+        assert_eq!(patch.apply(&held, stamp(20)).as_deref(), Some(&after[..]));
+        assert_eq!(patch.apply(&entry(stamp(11), &before), stamp(20)), None);
+        assert_eq!(patch.apply(&entry(stamp(10), &other), stamp(20)), None, "the sum does not fit");
+        assert_eq!(encode(&put(&fields)), None, "as long as the value");
     }
 }

@@ -29,7 +29,6 @@ pub(super) mod window;
 
 pub(crate) use change::PROCESSES;
 pub use change::{Claim, GroupChange, NewId, StreamChange, Trim, Which};
-pub(super) use codec::ENTRIES_READ;
 pub use part::Part;
 pub use read_count::{Extent, ReadCount};
 

@@ -1,8 +1,7 @@
 //! The messages of anti-entropy: replicas compare their Merkle trees, and agree on the tombstones to collect.
 //!
-//! All messages share one frame type, with a kind inside. An older node answers them with `Unsupported`, and is left
-//! out of anti-entropy. Each list is one packed big-endian byte string, which the reader borrows from the frame.
-//! `crate::anti_entropy` explains the protocol.
+//! All messages share one frame type, with a kind inside. Each list is one packed big-endian byte string, which the
+//! reader borrows from the frame. `crate::anti_entropy` explains the protocol.
 
 use super::{
     frame::{DecodeError, Decoder, Encoder, FrameType},
@@ -336,7 +335,6 @@ pub(super) fn encode(out: &mut BytesMut, id: u64, header: &Header, exchange: &Ex
         Exchange::Prepare { horizon: None, .. } => (7, 2),
         Exchange::Prepared { .. } => (8, 2),
         Exchange::Commit { horizon: None, .. } => (9, 2),
-        // `Feature::EarlyCollection`. An older node would skip the horizon in the kinds that it knows.
         Exchange::Horizon => (10, 0),
         Exchange::HorizonIs { .. } => (11, 1),
         Exchange::Prepare { horizon: Some(_), .. } => (12, 3),

@@ -10,7 +10,6 @@ use super::{
     frame::{DecodeError, Decoder, Encoder, FrameType},
     request_options::RequestOptions,
 };
-use crate::features::Feature;
 use crate::id::{ActorId, KeyHash, KeyHasher, NamespaceId};
 use crate::ring::LayoutName;
 use crate::time::Wall;
@@ -30,7 +29,7 @@ pub enum Ttl {
     Keep,
     /// After this many milliseconds; zero is refused.
     Millis(u64),
-    /// At this time. It needs the feature `exact-times`.
+    /// At this time.
     At(Wall),
 }
 
@@ -364,26 +363,11 @@ impl<'a> Request<'a> {
         let options = options.with_read_bits(quorums);
         Ok(Self { id, deadline_ms, sent, consistency, namespace, key, op, vote, options })
     }
-
-    /// The feature that a node must have announced before this request is forwarded to it. Otherwise it would answer
-    /// `Unsupported`, or close the link. `None`: every version supports the request.
-    pub fn feature(&self) -> Option<Feature> {
-        match self.op {
-            Op::Mutate { mutation: bytes, .. } | Op::Query { query: bytes } => Some(mutation::feature_of(bytes)),
-            Op::Transact { .. } => Some(Feature::Transactions),
-            Op::Get
-            | Op::Put { .. }
-            | Op::Delete { .. }
-            | Op::Touch { .. }
-            | Op::Inspect
-            | Op::List { .. }
-            | Op::Vote { .. } => None,
-        }
-    }
 }
 
 /// The votes behind a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[non_exhaustive]
 pub struct QuorumInfo {
     /// Replicas that acknowledged or answered, each node once; fallbacks included.
     pub acks: u8,
@@ -637,13 +621,4 @@ impl<'a> Reply<'a> {
         };
         Ok(Self { id, status: Status::unpack(code, detail >> 1), maybe_applied: detail & 1 == 1, worth, body })
     }
-}
-
-/// A request with the key hash by which the driver selects its shard.
-#[derive(Clone, Copy, Debug)]
-pub struct Routed<'a> {
-    /// The request.
-    pub request: Request<'a>,
-    /// The hash of its namespace and key.
-    pub hash: KeyHash,
 }

@@ -9,7 +9,7 @@ mod settings;
 mod state_sync;
 
 pub use inquiry::{Inquirer, InquiryRequest};
-pub use settings::{AnyReply, AnyRequest, SettingsReport, SettingsRequest};
+pub use settings::SettingsReport;
 pub use state_sync::{ItemSet, StateChanges, StateDigest, StatePull};
 
 use super::{
@@ -24,7 +24,7 @@ use crate::serde_bytes_vec;
 use crate::{
     features::Features,
     id::NodeId,
-    mesh_settings::MeshSettings,
+    mesh_settings::{MeshSettings, SettingsChange},
     namespace::{Namespace, NamespaceTable},
     region::{Region, RegionChange, RegionStatus, RegionTable},
     ring::{LayoutHistory, LayoutName, RoleMap},
@@ -58,30 +58,13 @@ pub enum PeerControl {
         /// The responder's time: the mesh time, if it knows that.
         wall: Wall,
         /// Its machine's clock.
-        #[serde(default)]
-        machine: Option<Wall>,
+        machine: Wall,
         /// How far its time can be trusted: `control::peer_clocks::Trust`.
-        #[serde(default)]
-        trust: Option<u8>,
+        trust: u8,
         /// The life stamp of the asking node that the responder has stored.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         life: Option<Hlc>,
     },
-    /// A digest of the sender's replicated state, to or from a node without the feature `state-changes`. If the
-    /// receiver's differs, it responds with its own state.
-    MetaDigest {
-        /// The digest of roles, layouts, namespaces and life stamps.
-        digest: u64,
-        /// The digest of `Meta::features`. `None`: the sender predates features, so a difference in them triggers no
-        /// sync.
-        #[serde(default)]
-        features: Option<u64>,
-        /// The digest of `Meta::healing`, with the same meaning of `None`.
-        #[serde(default)]
-        healing: Option<u64>,
-    },
-    /// All replicated state, to or from such a node. The receiver joins it.
-    MetaSync(Box<Meta>),
     /// Describes the sender's replicated state.
     StateDigest(StateDigest),
     /// Asks for the items that the sender lacks.
@@ -105,7 +88,7 @@ pub struct HealthReport {
     pub unreachable: Vec<NodeId>,
 }
 
-/// All state that the control plane replicates. Each field merges on its own.
+/// All state that the control plane replicates. Each field merges on its own. The disk may lack those with a default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Meta {
     /// Declared roles.
@@ -121,22 +104,23 @@ pub struct Meta {
     /// Life stamps: for each node with a disk, the latest time that it reported its disk to cover.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lives: BTreeMap<NodeId, Hlc>,
-    /// The features that each node announced, and the enabled ones. `None`: the sender predates features.
+    /// The features that each node announced, and the enabled ones.
     #[serde(default)]
-    pub features: Option<Features>,
-    /// The linked regions. It is empty until all nodes know the feature `regions`, so the first digest covers it.
+    pub features: Features,
+    /// The linked regions.
     #[serde(default, skip_serializing_if = "RegionTable::is_empty")]
     pub regions: RegionTable,
-    /// The state of self-healing. `None`: the sender predates it.
+    /// The state of self-healing.
     #[serde(default)]
-    pub healing: Option<HealingState>,
-    /// Tokens, databases and host names. An older node drops them, and no digest that it compares covers them.
+    pub healing: HealingState,
+    /// Tokens, databases and host names.
     #[serde(default, skip_serializing_if = "MeshSettings::is_empty")]
     pub settings: MeshSettings,
 }
 
 /// A control request from a client or an administrator.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum ClientControl {
     /// Asks for the newest layout and the addresses of its members.
     Routing,
@@ -184,6 +168,20 @@ pub enum ClientControl {
     RegionChange(Box<RegionChange>),
     /// All linked regions.
     RegionList,
+    /// Asks for the mesh settings.
+    #[doc(hidden)]
+    SettingsRead,
+    /// Changes the mesh settings.
+    #[doc(hidden)]
+    SettingsChange(SettingsChange),
+    /// Creates the namespace of a database at its first use.
+    #[doc(hidden)]
+    FirstUse {
+        /// The new namespace.
+        name: String,
+        /// It gets the settings of this namespace.
+        like: String,
+    },
 }
 
 /// A change of roles or of a running transition (ring/README.md, "Transitions").
@@ -251,27 +249,22 @@ pub struct Plan {
     /// Bytes of entries moved to the answering node since it started.
     pub moved_bytes: u64,
     /// The version that the staged changes will get; `None`: none are staged.
-    #[serde(default)]
     pub staged: Option<u64>,
     /// Every member of the layout and of the next one.
-    #[serde(default)]
     pub shares: Vec<Share>,
     /// The number of partition replicas that move to another node.
-    #[serde(default)]
     pub moves: u32,
     /// Their size in bytes, estimated from the answering node's partitions; `None` if it holds none.
-    #[serde(default)]
     pub move_bytes: Option<u64>,
     /// Warnings to read before committing the change.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// As [`NodeStatus::partitions_at_risk`].
-    #[serde(default)]
     pub partitions_at_risk: u32,
 }
 
 /// The answer to a `ClientControl`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum ControlReply {
     /// To `Routing`; `None`: there is no layout yet.
     Routing(Option<Box<Routing>>),
@@ -298,6 +291,10 @@ pub enum ControlReply {
     Regions(Vec<Region>),
     /// To `Change`, `NamespaceChange` and `RegionChange`: `false` if nothing had to change.
     Changed(bool),
+    /// To `SettingsRead`, `SettingsChange` and `FirstUse`. Its encoding has no variant name.
+    #[doc(hidden)]
+    #[serde(skip)]
+    Settings(Box<SettingsReport>),
     /// The request was rejected.
     Refused {
         /// A human-readable message: the problem and the fix.
@@ -309,6 +306,7 @@ pub enum ControlReply {
 
 /// The owners of a key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Owners {
     /// The key's hash, hexadecimal.
     pub hash: String,
@@ -324,6 +322,7 @@ pub struct Owners {
 
 /// A node's view of the mesh and of itself: the object of `/v1/status` and of `status -o json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct NodeStatus {
     /// The version of this object's schema: 1.
     pub schema_version: u32,
@@ -342,11 +341,9 @@ pub struct NodeStatus {
     /// Whether every member has acknowledged that layout. Strict requests are served only then.
     pub layout_agreed: bool,
     /// The state of a layout change; empty if none is running or due.
-    #[serde(default)]
     pub transition: String,
     /// Partitions that may have lost acknowledged writes, because removed nodes held too many of their copies. They
     /// block a layout change until `layout skip-dead`.
-    #[serde(default)]
     pub partitions_at_risk: u32,
     /// The mesh's nodes, in id order. Removed nodes appear only while they run or are in a layout.
     pub members: Vec<MemberStatus>,
@@ -355,27 +352,20 @@ pub struct NodeStatus {
     /// Sum over the node's shards.
     pub stats: crate::stats::ShardStats,
     /// The state of its disk; `None` if it has none.
-    #[serde(default)]
     pub disk: Option<DiskStatus>,
     /// The earliest expiry in the node's certificate chain, in seconds since 1970; `None` if the node does not report
     /// it.
-    #[serde(default)]
     pub certificate_expires: Option<u64>,
-    /// The enabled features, and the features that wait for `upgrade finalize`; `None` if the node predates features.
-    #[serde(default)]
-    pub upgrade: Option<UpgradeStatus>,
-    /// Its request latencies; `None` if the node does not report them.
-    #[serde(default)]
-    pub durations: Option<Durations>,
-    /// The node's hints, by target node; `None` if it does not report them.
-    #[serde(default)]
-    pub hints_for: Option<Vec<HintsFor>>,
-    /// Request statistics per namespace at this node; `None` if it does not report them.
-    #[serde(default)]
-    pub namespaces: Option<Vec<NamespaceFigures>>,
-    /// The round trip time to each other node; `None` if the node does not report them.
-    #[serde(default)]
-    pub round_trips: Option<Vec<RoundTrip>>,
+    /// The enabled features, and the features that wait for `upgrade finalize`.
+    pub upgrade: UpgradeStatus,
+    /// Its request latencies.
+    pub durations: Durations,
+    /// The node's hints, by target node.
+    pub hints_for: Vec<HintsFor>,
+    /// Request statistics per namespace at this node.
+    pub namespaces: Vec<NamespaceFigures>,
+    /// The round trip time to each other node.
+    pub round_trips: Vec<RoundTrip>,
     /// The node's links to other regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<RegionStatus>,
@@ -422,7 +412,6 @@ pub struct RoundTrip {
     /// The round trip time in microseconds.
     pub took_us: u64,
     /// The shortest since the answering node started.
-    #[serde(default)]
     pub least_us: u64,
 }
 
@@ -502,6 +491,7 @@ pub struct DiskStatus {
 
 /// One member, as the answering node sees it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct MemberStatus {
     /// The node.
     pub node: NodeId,
@@ -528,14 +518,10 @@ pub struct MemberStatus {
     /// Incarnation: its clock when it started.
     pub incarnation: Hlc,
     /// Clients are sent to others.
-    #[serde(default)]
     pub drained: bool,
-    /// The version that it runs. Empty if it is too old to announce one, or has not announced it since it started.
-    #[serde(default)]
+    /// The version that it runs. Empty if it has not announced that since it started.
     pub version: String,
-    /// Its machine's clock minus the mesh time, in milliseconds; `None` if not measured, or reported by an older
-    /// version.
-    #[serde(default)]
+    /// Its machine's clock minus the mesh time, in milliseconds; `None` if not measured.
     pub clock_wrong_by_ms: Option<i64>,
 }
 
@@ -562,7 +548,23 @@ macro_rules! messages {
         }
     )+};
 }
-messages!(PeerControl, ClientControl, ControlReply, SettingsRequest, SettingsReport, InquiryRequest);
+messages!(PeerControl, ClientControl, SettingsReport, InquiryRequest);
+
+impl Message for ControlReply {
+    #[inline(never)]
+    fn to_bytes(&self) -> Vec<u8> {
+        match self {
+            Self::Settings(report) => report.to_bytes(),
+            _ => rmp_serde::to_vec_named(self).expect("control messages have no type that MessagePack lacks"),
+        }
+    }
+
+    #[inline(never)]
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let report = || SettingsReport::from_bytes(bytes).map(|report| Self::Settings(Box::new(report)));
+        rmp_serde::from_slice(bytes).ok().or_else(report)
+    }
+}
 
 /// Appends a control frame.
 pub fn encode<T: Message>(out: &mut BytesMut, id: u64, message: &T) {

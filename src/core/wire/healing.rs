@@ -1,7 +1,6 @@
 //! The replicated state of self-healing (control/healing/README.md): the absences of members, and each node's report.
 //!
-//! Every field merges by its maximum, so states may arrive in any order. Older versions drop this part of `Meta`, so it
-//! has its own digest. Absences and reports are made only while the feature `self-healing` is on.
+//! Every field merges by its maximum, so states may arrive in any order.
 
 use crate::{id::NodeId, ring::LayoutName, value::Hlc};
 use serde::{Deserialize, Serialize};
@@ -26,7 +25,7 @@ pub struct HealingState {
 /// The automatic `upgrade finalize` of a new mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FirstFinalize {
-    /// The mesh is older, or may meet an older one.
+    /// An older version has founded the mesh.
     #[default]
     NotDue,
     /// The mesh is new.
@@ -179,11 +178,6 @@ impl HealingState {
     /// The absence of `node`. It is all zeros if no layout change went on without that node.
     pub fn absence(&self, node: NodeId) -> Absence {
         self.absences.get(&node).copied().unwrap_or_default()
-    }
-
-    /// Equal states have equal digests.
-    pub fn digest(&self) -> u64 {
-        crate::ring::digest_of(self)
     }
 }
 

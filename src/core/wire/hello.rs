@@ -33,7 +33,7 @@ pub struct NodeHello {
     pub address: SocketAddr,
     /// How many shards it has.
     pub shards: u16,
-    /// Its version and commit (`features::Build`); empty if it is too old to announce one.
+    /// Its version and commit (`features::Build`). The defaults let a node name the step for 0.1.0, which has none.
     #[serde(default)]
     pub version: String,
     /// The features that it knows.
@@ -89,7 +89,7 @@ pub struct Welcome {
 /// as every node does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
-    /// The cluster, without its placement. Clients of older versions compare it with the id of their certificate.
+    /// The cluster, without its placement. Clients compare it with the id of their certificate.
     pub cluster: ClusterId,
     /// Whether the cluster has slot placement. A client that ignores this asks other nodes than the owners.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -101,7 +101,7 @@ pub struct Routing {
     /// The namespaces with leased reads. One owner answers those, so a client gains nothing by asking two.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leased: Vec<NamespaceId>,
-    /// The mesh's time when this was sent; `None` in a `Welcome`, which has its own, and from older versions.
+    /// The mesh's time when this was sent; `None` in a `Welcome`, which has its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall: Option<Wall>,
 }

@@ -6,12 +6,13 @@
 use crate::{id::NodeId, ring::LayoutName, value::Version};
 use serde::{Deserialize, Serialize};
 
-/// Follows an encoded [`Inspection`] whose value is only on the disk. Older clients ignore it.
+/// Follows an encoded [`Inspection`] whose value is only on the disk.
 pub const COLD_SUFFIX: &[u8] = b"cold";
 
 /// A shard's copy of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum ReplicaCopy {
     /// A value.
     Value,
@@ -28,6 +29,7 @@ pub enum ReplicaCopy {
 /// Whether the replica votes in a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum ReplicaStanding {
     /// It votes.
     Ready,
@@ -48,6 +50,7 @@ pub struct HeldHint {
 
 /// One node's report on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Inspection {
     /// The answering node.
     pub node: NodeId,
@@ -72,6 +75,14 @@ pub struct Inspection {
 }
 
 impl Inspection {
+    /// The answer of a node that has no layout, and nothing of the key.
+    #[doc(hidden)]
+    pub fn absent(node: NodeId) -> Self {
+        let (layout, version, value_bytes, expires_at, hints, urgent) = Default::default();
+        let (standing, held, forgotten) = (ReplicaStanding::NoOwner, ReplicaCopy::Absent, Version::ZERO);
+        Self { node, layout, standing, held, version, value_bytes, expires_at, forgotten, hints, urgent }
+    }
+
     /// As bytes of a reply's value.
     pub fn encode(&self) -> Vec<u8> {
         rmp_serde::to_vec_named(self).expect("an inspection has no type that MessagePack lacks")

@@ -1,4 +1,4 @@
-//! The messages of read leases (context/leases/README.md). They go only to nodes with `Feature::ReadLeases`.
+//! The messages of read leases (context/leases/README.md).
 
 use super::frame::{DecodeError, Decoder, Encoder, FrameType};
 use crate::value::Hlc;

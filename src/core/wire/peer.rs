@@ -88,9 +88,9 @@ pub enum Refusal {
     Locked,
     /// The replica must first fetch elements of a large collection. It answers a client's write again afterwards.
     Pulling,
-    /// An import is at or below a watermark. It goes only to nodes that know `Feature::RetiredFlushes`.
+    /// An import is at or below a watermark.
     BelowWatermark,
-    /// An imported invalidation cannot drop a typed value of a namespace without eviction. As `BelowWatermark`.
+    /// An imported invalidation cannot drop a typed value of a namespace without eviction.
     NotEvictable,
 }
 
@@ -291,7 +291,7 @@ pub enum Found<'a> {
         /// That version.
         version: Version,
     },
-    /// The replica has this version, but could not load its value in time. Older nodes read it as `Digest`.
+    /// The replica has this version, but could not load its value in time.
     Cold {
         /// That version.
         version: Version,
@@ -429,7 +429,7 @@ pub enum PeerMessage<'a> {
         holder: TransactionId,
         /// The lock lasts until the replica has stored this version, which the sender replicates next.
         after: Option<Version>,
-        /// Only the last renewal of the lock ends. Older versions release the lock.
+        /// Only the last renewal of the lock ends.
         is_renewal: bool,
     },
     /// The response to `Read` and `Lock`.
@@ -496,8 +496,7 @@ pub enum PeerMessage<'a> {
         /// The encoded result of the edit.
         answer: &'a [u8],
     },
-    /// A forwarded write may get a version until a later time, because its sender still waits for it. It goes only to
-    /// nodes with `Feature::Extensions`.
+    /// A forwarded write may get a version until a later time, because its sender still waits for it.
     Extend {
         /// The forwarder's request id.
         id: u64,
@@ -631,7 +630,6 @@ impl<'a> PeerMessage<'a> {
             Self::Read { id, header, key, full, decides, is_for_write } => {
                 let mut encoder = Encoder::start(out, FrameType::Read, *id, HEADER_FIELDS + 1);
                 encode_header(&mut encoder, header, key);
-                // An older node that does not know the second bit sends the whole entry, which also serves the sender.
                 encoder.uint(u64::from(*full) | u64::from(*decides) << 1 | u64::from(*is_for_write) << 2);
             }
             Self::Lock { id, header, key, full, decides, holder, lease_ms } => {
@@ -702,9 +700,7 @@ impl<'a> PeerMessage<'a> {
                 let (header, key) = decode_header(decoder)?;
                 let entry = decoder.entry()?;
                 let fallback_for = decoder.node()?;
-                // Frames of older nodes have no kind, and are all clients' writes.
-                let kind =
-                    if decoder.has_more() { ReplicationKind::of(decoder.uint()?) } else { ReplicationKind::Client };
+                let kind = ReplicationKind::of(decoder.uint()?);
                 Self::Replicate { id, header, key, entry, fallback_for, kind }
             }
             FrameType::Replicated => {
@@ -731,7 +727,7 @@ impl<'a> PeerMessage<'a> {
             }
             FrameType::Unlock => {
                 let (hash, after) = (KeyHash(decoder.uint()?), Some(decoder.version()?));
-                let (holder, is_renewal) = (decode_holder(decoder)?, decoder.has_more() && decoder.uint()? == 1);
+                let (holder, is_renewal) = (decode_holder(decoder)?, decoder.uint()? == 1);
                 Self::Unlock { hash, after: after.filter(|it| *it != Version::ZERO), holder, is_renewal }
             }
             FrameType::ReadReply => {
@@ -757,8 +753,7 @@ impl<'a> PeerMessage<'a> {
             FrameType::Forward => {
                 let hash = KeyHash(decoder.uint()?);
                 let request = forwarded(decoder.bytes()?).map_err(|error| error.about(id))?;
-                // Frames of older nodes have no hop count, and made one hop.
-                let hops = if decoder.has_more() { decoder.small()? } else { 1 };
+                let hops = decoder.small()?;
                 Self::Forward { id, hash, hops, request }
             }
             FrameType::ForwardReply => Self::ForwardReply(Reply::decode(id, decoder)?),
@@ -776,9 +771,7 @@ impl<'a> PeerMessage<'a> {
                 let header = Header { layout, hlc: Hlc(decoder.uint()?), deadline_ms: decoder.small()? };
                 let partition = PartitionId(decoder.small()?);
                 let after = decoder.time()?.map(|hash| hash.0);
-                // An asker without leaves gets everything.
-                let leaves = if decoder.has_more() { decoder.bytes()? } else { &[] };
-                Self::StreamRequest { id, header, partition, after, leaves }
+                Self::StreamRequest { id, header, partition, after, leaves: decoder.bytes()? }
             }
             FrameType::StreamChunk => match decoder.uint()? {
                 0 => Self::StreamChunk {

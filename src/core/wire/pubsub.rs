@@ -1,7 +1,7 @@
 //! Pub/sub: a published message, on its way to the subscribers at other nodes.
 //!
-//! Delivery is at most once, to nodes that support the feature `channels`. The message is lost if a link is down or
-//! congested. It changes no state, so drivers pass it on without the core.
+//! Delivery is at most once. The message is lost if a link is down or congested. It changes no state, so
+//! drivers pass it on without the core.
 
 use super::frame::{DecodeError, Decoder, Encoder, FrameType};
 use crate::limits::VALUE_BYTES_MAX;

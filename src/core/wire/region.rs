@@ -4,7 +4,7 @@
 //! and ignores unknown kinds. A *list* is a byte string of nested frames, each behind its length.
 
 use super::batch;
-use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
+use super::frame::{DecodeError, Decoder, Encoder, FrameType};
 use crate::{
     id::{KeyHash, NamespaceId},
     namespace::MergeMode,
@@ -36,10 +36,6 @@ pub enum RegionFrame<'a> {
         is_outdated: bool,
         /// A list of `Beat`: the namespaces that it accepts, with the timestamps that it has adopted.
         namespaces: &'a [u8],
-        /// The newest encoding of items that the answering node reads.
-        encoding: ItemEncoding,
-        /// The answering node reads `Fragment`.
-        takes_fragments: bool,
     },
     /// Items of one namespace's backlog.
     Batch {
@@ -51,12 +47,10 @@ pub enum RegionFrame<'a> {
         echo: Wall,
         /// The namespace.
         namespace: NamespaceId,
-        /// Its items.
+        /// Its items, as `BatchItem::push_to` writes them.
         items: &'a [u8],
-        /// Their encoding.
-        encoding: ItemEncoding,
-        /// The flush timestamp that the sender applies. `None`: its version does not retire flushes.
-        mark: Option<Hlc>,
+        /// The flush timestamp that the sender applies.
+        mark: Hlc,
     },
     /// A slice of an encoded `Batch`. The last one gets the verdicts of that batch, and the others get none.
     Fragment {
@@ -93,6 +87,15 @@ pub enum RegionFrame<'a> {
     Pulled(&'a [u8]),
 }
 
+/// The kind of `RegionFrame::HeartbeatAnswer`.
+const ANSWER: u64 = 1;
+
+/// Reads a list of `Beat`, unless its region could not decode the values of this one.
+fn beats<'a>(decoder: &mut Decoder<'a>) -> Result<&'a [u8], DecodeError> {
+    let list = decoder.bytes()?;
+    Beat::each(list).all(|beat| beat.has_merge_rules).ok_or(DecodeError::Malformed("no merge rules")).map(|()| list)
+}
+
 impl<'a> RegionFrame<'a> {
     /// The frame.
     pub fn encode(&self) -> BytesMut {
@@ -106,19 +109,16 @@ impl<'a> RegionFrame<'a> {
             Self::Heartbeat { id, founded, namespaces } => {
                 start(&mut out, id, 0, 2).uint(founded.0).bytes(namespaces);
             }
-            Self::HeartbeatAnswer { id, wall, is_outdated, namespaces, encoding, takes_fragments } => {
-                let mut encoder = start(&mut out, id, 1, 5);
-                encoder.uint(wall.0).uint(is_outdated.into()).bytes(namespaces).uint(encoding as u64);
-                encoder.uint(takes_fragments.into());
+            Self::HeartbeatAnswer { id, wall, is_outdated, namespaces } => {
+                let mut encoder = start(&mut out, id, ANSWER, 5);
+                encoder.uint(wall.0).uint(is_outdated.into()).bytes(namespaces);
+                // The item encoding and the support of fragments, which regions before 0.1.4 lack.
+                encoder.uint(1).uint(1);
             }
-            Self::Batch { id, founded, echo, namespace, items, encoding, mark } => {
+            Self::Batch { id, founded, echo, namespace, items, mark } => {
                 out.reserve(items.len() + 64);
-                let kind = if encoding == ItemEncoding::List { 2 } else { 7 };
-                let mut encoder = start(&mut out, id, kind, 4 + u32::from(mark.is_some()));
-                encoder.uint(founded.0).uint(echo.0).uint(namespace.0.into()).bytes(items);
-                if let Some(mark) = mark {
-                    encoder.uint(mark.0);
-                }
+                let mut encoder = start(&mut out, id, 7, 5);
+                encoder.uint(founded.0).uint(echo.0).uint(namespace.0.into()).bytes(items).uint(mark.0);
             }
             Self::Fragment { id, total, offset, bytes } => {
                 start(&mut out, id, 8, 3).uint(total).uint(offset).bytes(bytes);
@@ -148,39 +148,33 @@ impl<'a> RegionFrame<'a> {
         Self::read(id, &mut decoder).ok()?
     }
 
+    /// Whether this is the answer of a region that lacks a feature of 0.1.4, or has it off. `decode` rejects it.
+    pub fn is_of_unsupported_region(frame: &'a [u8]) -> bool {
+        Self::decode(frame).is_none() && Decoder::start(frame).is_ok_and(|(.., mut it)| it.uint() == Ok(ANSWER))
+    }
+
     fn read(id: u64, decoder: &mut Decoder<'a>) -> Result<Option<Self>, DecodeError> {
         Ok(Some(match decoder.uint()? {
-            0 => Self::Heartbeat { id, founded: Hlc(decoder.uint()?), namespaces: decoder.bytes()? },
-            1 => Self::HeartbeatAnswer {
-                id,
-                wall: Wall(decoder.uint()?),
-                is_outdated: decoder.uint()? != 0,
-                namespaces: decoder.bytes()?,
-                encoding: if decoder.has_more() && decoder.uint()? > 0 {
-                    ItemEncoding::Batch
-                } else {
-                    ItemEncoding::List
-                },
-                takes_fragments: decoder.has_more() && decoder.uint()? != 0,
-            },
-            kind @ (2 | 7) => Self::Batch {
+            0 => Self::Heartbeat { id, founded: Hlc(decoder.uint()?), namespaces: beats(decoder)? },
+            ANSWER => {
+                let (wall, is_outdated, namespaces) = (Wall(decoder.uint()?), decoder.uint()? != 0, beats(decoder)?);
+                let (_encoding, _takes_fragments) = (decoder.uint()?, decoder.uint()?);
+                Self::HeartbeatAnswer { id, wall, is_outdated, namespaces }
+            }
+            3 => {
+                Self::Verdicts { id, wall: Wall(decoder.uint()?), verdicts: decoder.bytes()?, causes: decoder.bytes()? }
+            }
+            4 => Self::Unready,
+            5 => Self::Pull(decoder.bytes()?),
+            6 => Self::Pulled(decoder.bytes()?),
+            7 => Self::Batch {
                 id,
                 founded: Hlc(decoder.uint()?),
                 echo: Wall(decoder.uint()?),
                 namespace: NamespaceId(decoder.small()?),
                 items: decoder.bytes()?,
-                encoding: if kind == 2 { ItemEncoding::List } else { ItemEncoding::Batch },
-                mark: decoder.has_more().then(|| decoder.uint().map(Hlc)).transpose()?,
+                mark: Hlc(decoder.uint()?),
             },
-            3 => Self::Verdicts {
-                id,
-                wall: Wall(decoder.uint()?),
-                verdicts: decoder.bytes()?,
-                causes: if decoder.has_more() { decoder.bytes()? } else { &[] },
-            },
-            4 => Self::Unready,
-            5 => Self::Pull(decoder.bytes()?),
-            6 => Self::Pulled(decoder.bytes()?),
             8 => Self::Fragment { id, total: decoder.uint()?, offset: decoder.uint()?, bytes: decoder.bytes()? },
             9 => Self::Dropped { id },
             _ => return Ok(None),
@@ -235,13 +229,13 @@ pub struct Beat {
     pub resync: Hlc,
     /// The newest request for a purge.
     pub purge: Hlc,
-    /// Only in answers. `None`: also if the sender's version does not retire flushes.
+    /// Only in answers.
     pub flushes: Option<FlushState>,
-    /// The feature `merge-rules` is on in the sender's mesh.
+    /// Always set, except by a region that has not finalized 0.1.4.
     pub has_merge_rules: bool,
     /// The sending shard runs a full sync for a new link, or at the receiver's request.
     pub is_filling: bool,
-    /// Only in answers. `None`: also if the sender's version does not report them.
+    /// Only in answers.
     pub settings: Option<LinkedSettings>,
 }
 
@@ -256,7 +250,7 @@ pub struct FlushState {
     pub is_pending: bool,
 }
 
-/// Bits of the field that says whether a beat has settings. Older regions ignore the bits that they do not know.
+/// Bits of the field that says whether a beat has settings. A region ignores the bits that it does not know.
 const MERGES_SESSIONS: u64 = 2;
 const EVICTS_VOLATILE: u64 = 4;
 
@@ -280,7 +274,7 @@ impl Listed<'_> for Beat {
         let namespace = NamespaceId(decoder.small()?);
         let (flushed, flush_known) = (Hlc(decoder.uint()?), Hlc(decoder.uint()?));
         let (resync, purge) = (Hlc(decoder.uint()?), Hlc(decoder.uint()?));
-        let mut next = || if decoder.has_more() { decoder.uint() } else { Ok(0) };
+        let mut next = || decoder.uint();
         let has_flushes = next()? != 0;
         let flushes = FlushState { mark: Hlc(next()?), crossed: Hlc(next()?), is_pending: next()? != 0 };
         let (flushes, has_merge_rules) = (has_flushes.then_some(flushes), next()? != 0);
@@ -325,45 +319,16 @@ pub struct BatchItem<'a> {
     pub is_lone: bool,
 }
 
-/// How the items of a batch cross a link.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ItemEncoding {
-    /// A list, which version 0.1.2 needs.
-    #[default]
-    List,
-    /// As in the batches between nodes.
-    Batch,
-}
-
-impl ItemEncoding {
-    /// Appends an item.
+impl<'a> BatchItem<'a> {
+    /// Appends this item, in the encoding of the batches between nodes.
     #[inline]
-    pub fn push(self, item: &BatchItem<'_>, items: &mut BytesMut) {
-        match self {
-            Self::List => item.push_to(items),
-            Self::Batch => batch::push_entry(item, items),
-        }
+    pub fn push_to(&self, items: &mut BytesMut) {
+        batch::push_entry(self, items);
     }
 
     /// The items, up to the first one that cannot be read or must not cross a link.
-    pub fn each(self, items: &[u8]) -> impl Iterator<Item = BatchItem<'_>> {
-        let (listed, batched) = if self == Self::List { (items, &[][..]) } else { (&[][..], items) };
-        let all = BatchItem::each(listed).chain(batch::entries(batched));
-        all.take_while(|item| item.form != ImportForm::PullingEntry)
-    }
-}
-
-impl<'a> Listed<'a> for BatchItem<'a> {
-    const FIELDS: u32 = 3 + ENTRY_FIELDS;
-
-    fn write(&self, encoder: &mut Encoder<'_>) {
-        encoder.uint(self.form as u64).bytes(self.key).entry(&self.entry).uint(self.is_lone.into());
-    }
-
-    fn read(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
-        let form = ImportForm::of(decoder.uint()?).ok_or(DecodeError::Malformed("an unknown form of import"))?;
-        let (key, entry) = (decoder.bytes()?, decoder.entry()?);
-        Ok(Self { form, key, entry, is_lone: decoder.has_more() && decoder.uint()? != 0 })
+    pub fn each(items: &'a [u8]) -> impl Iterator<Item = Self> {
+        batch::entries(items).take_while(|item| item.form != ImportForm::PullingEntry)
     }
 }
 
@@ -555,35 +520,33 @@ mod tests {
             is_lone,
         });
         let (founded, echo, namespace) = (Hlc(1), Wall(2), NamespaceId(4));
-        for encoding in [ItemEncoding::List, ItemEncoding::Batch] {
-            let mut list = BytesMut::new();
-            items.iter().for_each(|item| encoding.push(item, &mut list));
-            let batch = |mark| RegionFrame::Batch { id: 3, founded, echo, namespace, items: &list, encoding, mark };
-            assert_eq!(RegionFrame::decode(&batch(None).encode()), Some(batch(None)));
-            let frame = batch(Some(Hlc(5))).encode();
-            assert_eq!(RegionFrame::decode(&frame), Some(batch(Some(Hlc(5)))));
-            assert!((0..frame.len()).all(|cut| RegionFrame::decode(&frame[..cut]).is_none()));
-            assert!((0..list.len()).all(|cut| encoding.each(&list[..cut]).count() < 2));
-            encoding.push(&BatchItem { form: ImportForm::PullingEntry, ..items[0] }, &mut list);
-            encoding.push(&items[0], &mut list);
-            assert_eq!(encoding.each(&list).collect::<Vec<_>>(), items);
-        }
+        let mut list = BytesMut::new();
+        items.iter().for_each(|item| item.push_to(&mut list));
+        let batch = RegionFrame::Batch { id: 3, founded, echo, namespace, items: &list, mark: Hlc(5) };
+        let frame = batch.encode();
+        assert_eq!(RegionFrame::decode(&frame), Some(batch));
+        assert!((0..frame.len()).all(|cut| RegionFrame::decode(&frame[..cut]).is_none()));
+        assert!((0..list.len()).all(|cut| BatchItem::each(&list[..cut]).count() < 2));
+        BatchItem { form: ImportForm::PullingEntry, ..items[0] }.push_to(&mut list);
+        items[0].push_to(&mut list);
+        assert_eq!(BatchItem::each(&list).collect::<Vec<_>>(), items);
     }
 
     #[test]
-    fn a_region_that_names_no_encoding_gets_lists() {
-        let mut old = BytesMut::new();
-        Encoder::start(&mut old, FrameType::Region, 3, 4).uint(1).uint(9).uint(0).bytes(&[]);
-        let answer = |encoding, takes_fragments| RegionFrame::HeartbeatAnswer {
-            id: 3,
-            wall: Wall(9),
-            is_outdated: false,
-            namespaces: &[],
-            encoding,
-            takes_fragments,
-        };
-        assert_eq!(RegionFrame::decode(&old), Some(answer(ItemEncoding::List, false)));
-        let new = answer(ItemEncoding::Batch, true);
-        assert_eq!(RegionFrame::decode(&new.encode()), Some(new));
+    fn the_answer_of_a_region_before_0_1_4_or_before_its_finalize_is_rejected() {
+        let mut of_0_1_3 = BytesMut::new();
+        Encoder::start(&mut of_0_1_3, FrameType::Region, 3, 5).uint(1).uint(9).uint(0).bytes(&[]).uint(1);
+        assert!(RegionFrame::is_of_unsupported_region(&of_0_1_3));
+        for has_merge_rules in [false, true] {
+            let (namespace, zero, mut list) = (NamespaceId(4), Hlc(0), BytesMut::new());
+            let [flushed, flush_known, resync, purge] = [zero; 4];
+            let (flushes, is_filling, settings) = (None, false, None);
+            Beat { namespace, flushed, flush_known, resync, purge, flushes, has_merge_rules, is_filling, settings }
+                .push_to(&mut list);
+            let answer = RegionFrame::HeartbeatAnswer { id: 3, wall: Wall(9), is_outdated: false, namespaces: &list };
+            assert_eq!(RegionFrame::decode(&answer.encode()), has_merge_rules.then_some(answer));
+            assert_eq!(RegionFrame::is_of_unsupported_region(&answer.encode()), !has_merge_rules);
+        }
+        assert!(!RegionFrame::is_of_unsupported_region(&RegionFrame::Unready.encode()));
     }
 }

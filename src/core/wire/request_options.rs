@@ -1,7 +1,7 @@
 //! The options of a request.
 //!
-//! Those of a write are one integer after the carried vote and before the trace context. Older nodes skip it, and older
-//! clients do not send it. The other options are bits beside the consistency, which older nodes ignore.
+//! Those of a write are one integer after the carried vote and before the trace context. The other options are bits
+//! beside the consistency.
 
 use super::frame::{DecodeError, Decoder, Encoder};
 use crate::time::Wall;
@@ -38,8 +38,8 @@ pub struct RequestOptions {
     pub class: WriteClass,
     /// A read of a large collection needs only its header, because the client can fetch pages.
     pub takes_header: bool,
-    /// The client fetches pages if it gets the header of a collection above `value_max`. Clients up to 0.1.1 would
-    /// take the header for the value, and those of 0.1.2 do not say that they differ.
+    /// The client fetches pages if it gets the header of a collection above `value_max`. A node refuses the
+    /// gets of other remote clients.
     pub reads_pages: bool,
     /// Whether a get may miss a cold value.
     pub purpose: ReadPurpose,

@@ -1,7 +1,7 @@
 //! The two notices that a stopping node sends on each link, so that no request ends with an unknown outcome
 //! (membership/README.md, "Graceful stop").
 //!
-//! A notice is a `NotReady` reply with a reserved id. Older versions drop it as a late reply.
+//! A notice is a `NotReady` reply with a reserved id.
 
 use super::client::{Reply, Status};
 

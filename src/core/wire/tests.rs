@@ -454,7 +454,7 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
 }
 
 #[test]
-fn a_replication_says_what_kind_it_is_and_one_of_an_older_version_is_a_clients() {
+fn a_replication_says_what_kind_it_is_and_an_unknown_kind_is_a_repair() {
     let header = Header { layout: LayoutName { epoch: 1, hash: 2 }, hlc: Hlc(3), deadline_ms: 4 };
     let key = KeyRef { namespace: NamespaceId(5), hash: KeyHash(6), key: b"k" };
     let version = Version { hlc: Hlc(7), actor: ActorId(8) };
@@ -475,10 +475,6 @@ fn a_replication_says_what_kind_it_is_and_one_of_an_older_version_is_a_clients()
         let mut newer = frame.clone();
         *newer.last_mut().unwrap() = 99;
         assert_eq!(kind_of(&newer), ReplicationKind::REPAIR, "the careful rule");
-        // Without the last field, and with the count one less: as it was before there were kinds.
-        let mut older = frame[..frame.len() - 1].to_vec();
-        older[2] -= 1;
-        assert_eq!(kind_of(&older), ReplicationKind::Client);
     }
 }
 
@@ -567,7 +563,7 @@ fn an_unknown_operation_that_was_forwarded_is_answered_to_the_forwarder() {
         (options(2, 0, -1, 9), false),
     ] {
         let mut frame = BytesMut::new();
-        Encoder::start(&mut frame, FrameType::Forward, 42, 2).fixed(7).bytes(&nested);
+        Encoder::start(&mut frame, FrameType::Forward, 42, 3).fixed(7).bytes(&nested).uint(1);
         let unknown = DecodeError::Unknown { frame_type: FrameType::Request as u8, id: 42 };
         assert_eq!(decode(&frame), if is_known { Ok(()) } else { Err(unknown) });
     }

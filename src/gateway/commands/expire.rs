@@ -203,8 +203,7 @@ fn touch(unit: TimeUnit, arguments: &[Bytes]) -> Option<Simple<'static>> {
 async fn set_expiry(ctx: &Context<'_>, name: &str, unit: TimeUnit, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let only = condition_of(&arguments[2..])?;
     let expiry = unit.parse(&arguments[1], name)?;
-    let is_expected = ctx.expected.is_some_and(|expected| expected.concerns(&arguments[0]));
-    if only == ExpireCondition::default() && !is_expected && expiry != Expiry::Past {
+    if only == ExpireCondition::default() && expiry != Expiry::Past {
         let found = ctx.touch(&arguments[0], expiry).await?;
         ctx.record(&arguments[0], found);
         return Ok(Reply::Integer(i64::from(found)));

@@ -1,7 +1,6 @@
 //! Writes a new collection, for `RENAME`, `COPY` and the commands that store a result.
 //!
-//! A transaction's draft takes the elements in short mutations, between which other clients run. In direct mode one
-//! mutation has them all.
+//! A transaction's draft takes the elements in short mutations, between which other clients run.
 
 use crate::exec::context::{Context, Expiry};
 use crate::exec::mutation::mutate_with_ttl;
@@ -36,10 +35,11 @@ impl<'a> Filling<'a> {
         &mut self,
         elements: impl IntoIterator<Item = (N, V, Option<Wall>)>,
     ) -> Result<(), Reply> {
-        let (mut elements, is_whole) = (elements.into_iter(), self.ctx.drafts.is_none());
+        let mut elements = elements.into_iter();
         loop {
             let (mut part, mut bytes) = (Vec::new(), 0);
-            while (is_whole || part.len() < ELEMENTS_MAX && bytes < BYTES_MAX)
+            while part.len() < ELEMENTS_MAX
+                && bytes < BYTES_MAX
                 && let Some(element) = elements.next()
             {
                 bytes += element.0.as_ref().len() + element.1.as_ref().len();

@@ -12,7 +12,6 @@ use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::Entry;
 use meshwork_core::value::{End, Kind, ListChange, MutationOp, MutationResult, Query};
 
 /// `LPOS` reads so many elements at a time, more with each window.
@@ -71,9 +70,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .reads(Reads::Nothing)
         .event(EventClass::List, "rpush", EventOn::NonZero),
 ];
-
-/// A move fails after other clients have taken this many elements before it.
-const MOVE_ATTEMPTS_MAX: usize = 64;
 
 /// `LPUSH key element …`
 async fn lpush(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
@@ -288,10 +284,7 @@ pub(crate) async fn add<'a>(
     push(ctx, key, ListChange::Push { end, present: false, values }).await.map(|_| ())
 }
 
-/// Moves one element to another list, and replies with it.
-///
-/// The element is pushed before it is removed, so that no crash loses it in direct mode (`server::transaction`). Only
-/// there can another client pop it first. The pushed copy is then removed, and the next element is tried.
+/// Moves one element to another list, and replies with it. It runs in a transaction.
 pub(crate) async fn move_element(
     ctx: &Context<'_>,
     from: &Bytes,
@@ -308,33 +301,15 @@ pub(crate) async fn move_element(
             other => Err(unexpected_reply(&other)),
         };
     }
-    // No other client changes a draft, so a pop is enough if the target takes the push. An empty source must not make
-    // the transaction depend on the target.
-    let takes_push = |target: Option<Entry>| target.is_none_or(|it| Kind::of_value(&it.value) == Some(Kind::List));
-    if ctx.drafts.is_some() && ctx.metadata(from).await?.is_some() && takes_push(ctx.metadata(to).await?) {
-        let Some(value) = take(ctx, from, first, 1).await?.and_then(|mut taken| taken.pop()) else {
-            return Ok(Reply::Nil);
-        };
-        return add(ctx, to, last, [&value]).await.map(|_| Reply::Bulk(value));
+    // An empty source must not make the transaction depend on the target.
+    let Some(source) = ctx.metadata(from).await? else { return Ok(Reply::Nil) };
+    // An error must come before the pop, because a transaction keeps the earlier writes of a failed command.
+    if [Some(source), ctx.metadata(to).await?].iter().flatten().any(|it| Kind::of_value(&it.value) != Some(Kind::List))
+    {
+        return Err(errors::wrong_type());
     }
-    let remove = async |key: &Bytes, end: End, value: &Bytes| {
-        let change = ListChange::Remove { count: if end == End::First { 1 } else { -1 }, value };
-        names(&mutate(ctx, key, Kind::List, MutationOp::List(change)).await?).map(|(_, removed)| removed == 1)
-    };
-    for _ in 0..MOVE_ATTEMPTS_MAX {
-        let outermost = if first == End::First { 0 } else { -1 };
-        let Some(Reply::Bulk(value)) = items(ctx, from, outermost, outermost).await?.next() else {
-            return Ok(Reply::Nil);
-        };
-        add(ctx, to, last, [&value]).await?;
-        if remove(from, first, &value).await? {
-            return Ok(Reply::Bulk(value));
-        }
-        remove(to, last, &value).await?;
-    }
-    Err(Reply::Error(format!(
-        "OVERLOADED other clients took {MOVE_ATTEMPTS_MAX} elements first: retry, or spread the elements over more lists"
-    )))
+    let Some(value) = take(ctx, from, first, 1).await?.and_then(|mut taken| taken.pop()) else { return Ok(Reply::Nil) };
+    add(ctx, to, last, [&value]).await.map(|_| Reply::Bulk(value))
 }
 
 /// `LPOS key element [RANK rank] [COUNT count] [MAXLEN length]`

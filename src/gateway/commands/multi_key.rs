@@ -1,7 +1,4 @@
-//! `COPY` and `RENAME`.
-//!
-//! These commands run as transactions. A move writes the destination before it deletes the source, so that no failure
-//! loses data in direct mode either (`server::transaction`).
+//! `COPY` and `RENAME`. They run as transactions.
 
 use crate::commands::events::{EventClass, KeyEvent};
 use crate::commands::filling::Filling;
@@ -34,9 +31,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .atomic()
         .events(&["rename_from", "rename_to"], rename_events),
 ];
-
-/// In direct mode, `RENAME` fails after other clients have changed the source during this many copies.
-const COPIES_MAX: usize = 16;
 
 /// `COPY source destination [REPLACE]`
 async fn copy(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
@@ -80,21 +74,12 @@ fn rename_events<'a>(arguments: &'a [Bytes], _reply: &'a Reply) -> Vec<KeyEvent<
 /// Moves a value to another key; with `absent`, only if that key does not exist.
 async fn move_value(ctx: &Context<'_>, from: &Bytes, to: &Bytes, absent: bool) -> Result<Reply, Reply> {
     let done = |renamed: bool| if absent { Reply::Integer(i64::from(renamed)) } else { Reply::OK };
-    let mut entry = ctx.entry(from).await?.ok_or_else(|| Reply::err("no such key"))?;
+    let entry = ctx.entry(from).await?.ok_or_else(|| Reply::err("no such key"))?;
     if from == to || absent && ctx.metadata(to).await?.is_some() {
         return Ok(done(false));
     }
-    for _ in 0..COPIES_MAX {
-        put(ctx, from, to, &entry).await?;
-        if ctx.delete_unchanged(from, entry.version).await? {
-            return Ok(done(true));
-        }
-        let Some(newer) = ctx.entry(from).await? else { return Ok(done(true)) };
-        entry = newer;
-    }
-    let text =
-        "OVERLOADED other clients changed this key again and again, and the new key has a copy: retry with RENAME";
-    Err(Reply::Error(text.to_owned()))
+    put(ctx, from, to, &entry).await?;
+    ctx.delete(from).await.map(|()| done(true))
 }
 
 /// Writes a copy of the entry of `from` under `key`, with the same expiries.

@@ -86,7 +86,7 @@ async fn scan(ctx: &Context<'_>, share: Share, arguments: &[Bytes]) -> Result<Re
         }
     }
     let cursor = Cursor::of_keys(given, share.listed_for(&pattern));
-    let slots = cursor.slots().unwrap_or_else(|| share.listed_for(&pattern));
+    let slots = cursor.slots();
     if slots == Slots::NONE {
         return Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]));
     }

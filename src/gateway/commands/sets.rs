@@ -111,7 +111,7 @@ async fn srandmember(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Re
     hashes::draw(ctx, key, Kind::Set, count(rest)?, None).await
 }
 
-/// `SMOVE source destination member`: adds before it removes, so that direct mode loses no member.
+/// `SMOVE source destination member`
 async fn smove(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (from, to, member) = (&arguments[0], &arguments[1], &arguments[2]);
     let is_there = values(ctx, from, Kind::Set, std::slice::from_ref(member)).await?[0].is_some();

@@ -343,18 +343,12 @@ async fn run(ctx: &Context<'_>, stores: bool, arguments: &[Bytes]) -> Result<Rep
         Some(kind @ (Kind::List | Kind::SortedSet)) if options.as_is => options.range(ctx, key, kind).await?,
         _ => options.sort_all(ctx, key, held, reply.charge()).await?,
     };
-    let (mut stored, mut stored_bytes) = (Vec::new(), 0);
+    let mut stored = Vec::new();
     let mut emit = async |value: Option<Bytes>| {
         if options.store.is_none() {
             return reply.push(&value.map_or(Reply::Nil, Reply::Bulk)).await;
         }
         let value = value.unwrap_or_default();
-        stored_bytes += value.len();
-        // Direct mode must fail before the destination is deleted.
-        if stored_bytes > ctx.value_max && ctx.drafts.is_none() {
-            let most = ctx.value_max >> 10;
-            return Err(Reply::Error(format!("TOOLARGE the list would be above {most} KiB: store a part with LIMIT")));
-        }
         reply.charge().add(STORED_ELEMENT_BYTES + value.len()).await?;
         stored.push(value);
         Ok(())

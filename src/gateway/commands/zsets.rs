@@ -7,7 +7,7 @@ use crate::commands::row::{Command, FIRST_KEY, Reads, TWO_KEYS, WriteOrder, hand
 use crate::commands::strings::counters;
 use crate::commands::{filling, hashes, lists, split_key};
 use crate::exec::context::Context;
-use crate::exec::mutation::{count, counted, mutate, names, part, query, scan, unexpected_reply, values};
+use crate::exec::mutation::{count, counted, mutate, names, query, scan, unexpected_reply, values};
 use crate::exec::reply_builder::{ReplyBuilder, SHORT_ELEMENTS};
 use crate::resp::errors;
 use crate::resp::parser::number;
@@ -244,10 +244,7 @@ pub(crate) async fn zcount(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Rep
 async fn zlexcount(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let (key, rest) = split_key(arguments);
     let names = LexRange::new(&rest[0], &rest[1])?;
-    match part(ctx, key, Kind::SortedSet, names.query(false, None)).await? {
-        Some(answer) => counted(answer),
-        None => Ok(Reply::count(Range::plain(By::Lex(names)).members(ctx, key).await?.len())),
-    }
+    counted(query(ctx, key, Kind::SortedSet, Query::Part(names.query(false, None))).await?)
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
@@ -509,25 +506,15 @@ impl Range {
         let (skip, most) = self.limit.unwrap_or((0, -1));
         let [skip, most] = [skip, most].map(|count| u64::try_from(count).unwrap_or(u64::MAX));
         let down = self.order == Order::Descending;
-        if let By::Lex(names) = &self.by
-            && let Some(MutationResult::Taken(found)) =
-                part(ctx, key, Kind::SortedSet, names.query(down, Some([skip, most]))).await?
-        {
-            return Ok(pairs(found));
+        let range = match &self.by {
+            By::Ranks(first, last) => Query::Range { by: Which::Ranks(*first, *last), down, skip, most },
+            By::Scores(least, last) => Query::Range { by: Which::Scores(*least, *last), down, skip, most },
+            By::Lex(names) => Query::Part(names.query(down, Some([skip, most]))),
+        };
+        match query(ctx, key, Kind::SortedSet, range).await? {
+            MutationResult::Taken(found) => Ok(pairs(found)),
+            other => Err(unexpected_reply(&other)),
         }
-        let (range, names) = match &self.by {
-            By::Ranks(first, last) => (Query::Range { by: Which::Ranks(*first, *last), down, skip, most }, None),
-            By::Scores(least, last) => (Query::Range { by: Which::Scores(*least, *last), down, skip, most }, None),
-            // An owner of an older version sends all members, and the gateway filters them.
-            By::Lex(names) => (Query::Range { by: Which::Ranks(0, -1), down, skip: 0, most: u64::MAX }, Some(names)),
-        };
-        let found = match query(ctx, key, Kind::SortedSet, range).await? {
-            MutationResult::Taken(found) => pairs(found),
-            other => return Err(unexpected_reply(&other)),
-        };
-        let Some(names) = names else { return Ok(found) };
-        let [skip, most] = [skip, most].map(|count| usize::try_from(count).unwrap_or(usize::MAX));
-        Ok(found.into_iter().filter(|(name, _)| names.has(name)).skip(skip).take(most).collect())
     }
 }
 
@@ -564,11 +551,6 @@ impl LexRange {
     fn query(&self, down: bool, limit: Option<[u64; 2]>) -> PartQuery<'_> {
         PartQuery::Names { from: &self.from, until: self.until.as_deref(), down, limit }
     }
-
-    /// Whether a name lies in the range.
-    fn has(&self, name: &[u8]) -> bool {
-        *name >= *self.from && self.until.as_deref().is_none_or(|until| name < until)
-    }
 }
 
 #[cfg(test)]
@@ -579,7 +561,8 @@ mod tests {
     fn a_range_has_the_names_between_its_ends() {
         let names = |least: &str, most: &str| {
             let range = LexRange::new(&least.to_owned().into(), &most.to_owned().into()).unwrap();
-            ["a", "b", "ba", "c"].into_iter().filter(|name| range.has(name.as_bytes())).collect::<String>()
+            let has = |name: &[u8]| *name >= *range.from && range.until.as_deref().is_none_or(|until| name < until);
+            ["a", "b", "ba", "c"].into_iter().filter(|name| has(name.as_bytes())).collect::<String>()
         };
         assert_eq!(names("-", "+"), "abbac");
         assert_eq!(names("[b", "(c"), "bba");

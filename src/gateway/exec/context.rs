@@ -12,7 +12,6 @@ use crate::exec::no_ops::NoOps;
 use crate::exec::port::ShardPort;
 use crate::exec::read_batches::{self, BATCH_KEYS_MAX, Batches, Footprint};
 use crate::exec::reply_budget::{Account, Reservation};
-use crate::exec::watched_version::WatchedVersion;
 use crate::resp::errors;
 use crate::resp::reply::{Protocol, Reply};
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use meshwork_client::{Entry, Error, ErrorKind, Namespace, QuorumInfo};
 use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Access, Draft, DraftError, Stored};
 use meshwork_core::value::merge_rules::WriteClass;
-use meshwork_core::value::{Kind, Mutation, MutationResult, NoOpAnswers, Version};
+use meshwork_core::value::{Kind, Mutation, MutationResult, NoOpAnswers};
 use meshwork_core::wire::ReadPurpose;
 use meshwork_core::wire::Ttl;
 use std::{
@@ -29,7 +28,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{Mutex, MutexGuard},
+    sync::Mutex,
     task::{coop::consume_budget, yield_now},
     time::Instant,
 };
@@ -115,8 +114,6 @@ pub(crate) struct Context<'a> {
     pub(crate) blocked: &'a BlockedClients,
     /// The number of replicas that acknowledged the connection's last write.
     pub(crate) acks: &'a AtomicU8,
-    /// The version that a watched key must have.
-    pub(crate) expected: Option<&'a WatchedVersion>,
     /// `None` if no client receives invalidations or keyspace events.
     pub(crate) no_ops: Option<&'a NoOps>,
     /// The connection's share of the memory for replies.
@@ -274,7 +271,7 @@ impl Context<'_> {
         }
     }
 
-    /// Writes a string, overwriting any value. A watched key is written only if it has the version that the client saw.
+    /// Writes a string, overwriting any value.
     pub(crate) async fn write(&self, key: &Bytes, value: &Bytes, expiry: Expiry) -> Result<(), Reply> {
         if expiry == Expiry::Past {
             return self.delete(key).await;
@@ -285,16 +282,8 @@ impl Context<'_> {
             let written = self.with_draft(drafts, key, access, |draft| draft.put(value.clone(), expiry.ttl())).await;
             return written.map_err(|error| errors::from_mesh(&error));
         }
-        let set = self.namespace.set(key, value);
-        let set = match self.expected_of(key) {
-            None => set,
-            Some(Some(version)) => set.if_version(version),
-            Some(None) => set.if_absent(),
-        };
-        let done = set.with_ttl(expiry.ttl()).await.map_err(|error| errors::from_mesh(&error))?;
-        if !done.applied {
-            return Err(self.lost());
-        }
+        let done =
+            self.namespace.set(key, value).with_ttl(expiry.ttl()).await.map_err(|error| errors::from_mesh(&error))?;
         self.acks.store(done.worth.acks, Ordering::Relaxed);
         Ok(())
     }
@@ -331,7 +320,7 @@ impl Context<'_> {
         Ok(reply(done.applied))
     }
 
-    /// Deletes a value, under the same condition as `write`.
+    /// Deletes a value.
     pub(crate) async fn delete(&self, key: &Bytes) -> Result<(), Reply> {
         self.record(key, true);
         if let Some(drafts) = self.drafts {
@@ -344,50 +333,9 @@ impl Context<'_> {
                 .await
                 .map_err(|error| errors::from_mesh(&error));
         }
-        let delete = self.namespace.delete(key);
-        let delete = match self.expected_of(key) {
-            None => delete,
-            Some(Some(version)) => delete.if_version(version),
-            // The key did not exist. A value written since then stays, as if that write had come after this delete.
-            Some(None) => return Ok(()),
-        };
-        let done = delete.await.map_err(|error| errors::from_mesh(&error))?;
-        if !done.applied {
-            return Err(self.lost());
-        }
+        let done = self.namespace.delete(key).await.map_err(|error| errors::from_mesh(&error))?;
         self.acks.store(done.worth.acks, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Deletes a value that was read with this version. Returns `false` if another client has changed it since, which
-    /// cannot happen to a draft.
-    pub(crate) async fn delete_unchanged(&self, key: &Bytes, version: Version) -> Result<bool, Reply> {
-        if self.drafts.is_some() {
-            return self.delete(key).await.map(|()| true);
-        }
-        let deleted = self.namespace.delete(key).if_version(version).await;
-        Ok(deleted.map_err(|error| errors::from_mesh(&error))?.applied)
-    }
-
-    /// The version that the next write of this key requires. `Some(None)` requires that the key does not exist.
-    pub(crate) fn expected_of(&self, key: &[u8]) -> Option<Option<Version>> {
-        self.expected.and_then(|expected| expected.take(key))
-    }
-
-    /// Records that a watched key had another version. `EXEC` then discards the returned reply.
-    pub(crate) fn lost(&self) -> Reply {
-        if let Some(expected) = self.expected {
-            expected.lose();
-        }
-        Reply::Nil
-    }
-
-    /// Locks a key against read-modify-writes by other connections of this gateway. A draft needs no lock.
-    pub(crate) async fn lock_key(&self, key: &Bytes) -> Option<MutexGuard<'_, ()>> {
-        match self.drafts {
-            Some(_) => None,
-            None => Some(self.locks.keys[self.locks.stripe(self.namespace, key)].lock().await),
-        }
     }
 
     /// Reads the value, and lets `decide` choose the change and the reply. Retries if another client wrote first.
@@ -421,22 +369,19 @@ impl Context<'_> {
             }
             return Ok(answer);
         }
-        let _lock = self.lock_key(key).await;
-        let expected = self.expected_of(key);
+        // Other connections of this gateway would only make the conditional write fail.
+        let _lock = self.locks.keys[self.locks.stripe(self.namespace, key)].lock().await;
         let begun = Instant::now();
         let mut lost = 0u32;
         self.record(key, false);
         // The local replica is usually current. Starting from it saves the round trip of a quorum read.
-        let mut guess = if expected.is_none() { self.namespace.entry_here(key) } else { None };
+        let mut guess = self.namespace.entry_here(key);
         loop {
             let is_guess = guess.is_some();
             let entry = match guess.take() {
                 Some(entry) => entry,
                 None => self.namespace.get_entry(key).await.map_err(|error| errors::from_mesh(&error))?,
             };
-            if expected.is_some_and(|version| version != entry.as_ref().map(|entry| entry.version)) {
-                return Err(self.lost());
-            }
             let (change, answer) = match decide(entry.as_ref()) {
                 // Only a conditional write verifies the guess, so any other outcome needs a quorum read.
                 Err(_) if is_guess => continue,

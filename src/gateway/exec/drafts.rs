@@ -66,8 +66,6 @@ pub(crate) struct Drafts<'a> {
     transaction: RefCell<Transaction>,
     host: &'a StepHost,
     memory: &'a Memory,
-    /// A node has answered that not all members know transactions.
-    is_unsupported: Cell<bool>,
 }
 
 fn error_of(refused: DraftError) -> Error {
@@ -98,7 +96,7 @@ pub(crate) fn without_effect(error: Error) -> Error {
 
 impl<'a> Drafts<'a> {
     pub(crate) fn new(transaction: Transaction, host: &'a StepHost, memory: &'a Memory) -> Self {
-        Self { transaction: RefCell::new(transaction), host, memory, is_unsupported: Cell::new(false) }
+        Self { transaction: RefCell::new(transaction), host, memory }
     }
 
     /// The transaction, for its commit.
@@ -109,11 +107,6 @@ impl<'a> Drafts<'a> {
     /// The transaction, between two commands.
     pub(crate) fn borrow(&self) -> RefMut<'_, Transaction> {
         self.transaction.borrow_mut()
-    }
-
-    /// Whether the mesh cannot run transactions yet.
-    pub(crate) fn is_unsupported(&self) -> bool {
-        self.is_unsupported.get()
     }
 
     /// The time of this attempt, which stands still.
@@ -138,11 +131,7 @@ impl<'a> Drafts<'a> {
     }
 
     async fn open_elsewhere(&self, key: &Key, access: Option<Access>, step: Vec<u8>) -> Result<(), Error> {
-        let opened = self.send(key, step).await;
-        if opened.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Unsupported) {
-            self.is_unsupported.set(true);
-        }
-        self.on_peeked(key, access, &opened?.body)?;
+        self.on_peeked(key, access, &self.send(key, step).await?.body)?;
         self.count_memory(0)
     }
 

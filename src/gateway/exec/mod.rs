@@ -25,7 +25,6 @@ pub(crate) mod simple;
 pub(crate) mod single_op;
 pub(crate) mod snapshot;
 pub(crate) mod steps;
-pub(crate) mod watched_version;
 
 use std::time::Duration;
 

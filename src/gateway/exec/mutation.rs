@@ -4,7 +4,7 @@
 //! whole value for the commands that need all of it.
 
 use crate::exec::context::{Context, Expiry};
-use crate::exec::pages::{Pages, page};
+use crate::exec::pages::page;
 use crate::exec::snapshot::whole_query;
 use crate::resp::cursor::Cursor;
 use crate::resp::parser::number;
@@ -24,20 +24,6 @@ pub(super) const TURN_FOOTPRINT: usize = 2;
 /// Reads the stored bytes of a key of any type. Of a large collection that may be only its header.
 pub(crate) async fn bytes_of(ctx: &Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Reply> {
     Ok(ctx.entry(key).await?.map(|entry| entry.value).inspect(|value| ctx.account.record_value(value.len())))
-}
-
-/// Runs a query for a part of a collection; `None` while some nodes are of a version without it.
-pub(crate) async fn part(
-    ctx: &Context<'_>,
-    key: &Bytes,
-    kind: Kind,
-    asked: PartQuery<'_>,
-) -> Result<Option<MutationResult>, Reply> {
-    match send(ctx, key, &Mutation { kind, change: MutationOp::Query(Query::Part(asked)) }, Expiry::Default).await {
-        Ok((answer, _)) => Ok(Some(answer)),
-        Err(error) if *error.kind() == ErrorKind::Unsupported => Ok(None),
-        Err(error) => Err(errors::from_mesh(&error)),
-    }
 }
 
 /// Runs a mutation or query on the draft, or else at the key's first live owner. A value that it creates gets `expiry`.
@@ -142,22 +128,10 @@ pub(crate) async fn try_mutate(
     kind: Kind,
     change: MutationOp<'_>,
 ) -> Result<MutationResult, Error> {
-    let change = match ctx.expected_of(key) {
-        Some(version) => MutationOp::IfVersion { version, change: Box::new(change) },
-        None => change,
-    };
     let mutation = Mutation { kind, change };
     let done = send(ctx, key, &mutation, Expiry::Default).await;
     ctx.record_mutation(key, &mutation, &done);
-    if let (Some(expected), Err(error)) = (ctx.expected, &done)
-        && *error.kind() == ErrorKind::Unsupported
-    {
-        expected.reopen();
-    }
     let (answer, worth) = done?;
-    if answer == MutationResult::OtherVersion {
-        ctx.lost();
-    }
     ctx.acks.store(worth.acks, Ordering::Relaxed);
     Ok(answer)
 }
@@ -306,14 +280,7 @@ impl<'a> Scan<'a> {
                     items.extend(std::iter::once(bulk(name)).chain(shown.map(|it| it(value))));
                 }
             };
-            let Some(Page { value, next }) = part(ctx, key, kind, asked).await?.map(page).transpose()? else {
-                let add = async |_: &Bytes, name: &[u8], value: &[u8]| {
-                    add(name, value);
-                    Ok(())
-                };
-                Pages::read(ctx, key, kind).await?.for_each(add).await?;
-                break 0;
-            };
+            let Page { value, next } = page(query(ctx, key, kind, Query::Part(asked)).await?)?;
             Typed::decode(&value).iter().flat_map(Typed::iter).for_each(|(name, value)| add(name, value));
             let next = next.try_into().ok();
             let Some(next) = next.map(u64::from_be_bytes) else { break 0 };

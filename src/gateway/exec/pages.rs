@@ -1,7 +1,7 @@
 //! Reads a whole collection as pages. A command then works through them, and lets other clients run in between.
 
 use crate::exec::context::Context;
-use crate::exec::mutation::{bytes_of, part, query};
+use crate::exec::mutation::{bytes_of, query};
 use crate::exec::reply_budget::Charge;
 use crate::exec::snapshot::{State, read_state};
 use crate::resp::errors;
@@ -115,8 +115,8 @@ impl<'a> Pages<'a> {
         count: u32,
         seed: u64,
     ) -> Result<Self, Reply> {
-        match part(ctx, key, kind, PartQuery::Sample { count, seed }).await?.map(page).transpose()? {
-            Some(Page { value, next }) if next.is_empty() => Self::one(ctx, Some(value.into())).await,
+        match page(query(ctx, key, kind, Query::Part(PartQuery::Sample { count, seed })).await?)? {
+            Page { value, next } if next.is_empty() => Self::one(ctx, Some(value.into())).await,
             _ => Self::read(ctx, key, kind).await,
         }
     }

@@ -71,7 +71,7 @@ impl Broker {
     pub(crate) fn refresh_event_classes(&self) {
         let namespaces = self.mesh.local_node().and_then(|node| node.namespaces());
         if let Some(settings) = namespaces.as_ref().and_then(|all| all.get(self.settings_id)) {
-            self.events.set_classes(settings.keyspace_events().as_bytes());
+            self.events.set_classes(settings.keyspace_events.as_bytes());
         }
     }
 

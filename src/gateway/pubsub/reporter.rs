@@ -1,7 +1,7 @@
 //! Reports the subscriber counts of this gateway to the others, so that `PUBLISH` and `PUBSUB` need no round trip.
 //!
 //! A client gets the reply to `SUBSCRIBE` once the live gateways have acknowledged the report. Nodes without a Redis
-//! port and older nodes never do, so each delays only one reply. A gateway without subscribers sends nothing.
+//! port never do, so each delays only one reply. A gateway without subscribers sends nothing.
 
 use crate::commands::connection::SubscriptionKind;
 use crate::pubsub::remote_counts::{Ack, Header, KINDS, put_count};

@@ -112,28 +112,25 @@ impl ScriptCache {
         let sha1 = if text.len() <= TEXT_BYTES_MAX { sha1_hex(text) } else { String::new() };
         match self.compiled.get(&sha1) {
             Some(script) => Ok(script),
-            None => Box::pin(self.add(text, &[Store::Scripts])).await,
+            None => Box::pin(self.add(text, Store::Scripts)).await,
         }
     }
 
-    /// `SCRIPT LOAD`. It always stores the text, because the mesh may have evicted it. Older nodes read only
-    /// `Store::Scripts`.
+    /// `SCRIPT LOAD`. It always stores the text, because the mesh may have evicted it.
     pub(crate) async fn load(&self, text: &Bytes) -> Result<Arc<Script>, Reply> {
-        self.add(text, &Self::STORES).await
+        self.add(text, Store::LoadedScripts).await
     }
 
-    async fn add(&self, text: &Bytes, stores: &[Store]) -> Result<Arc<Script>, Reply> {
-        let script = self.compile(text, stores.contains(&Store::LoadedScripts)).await?;
-        let storing = stores.iter().map(|&store| {
-            let (mesh, sha1, text) = (self.mesh.clone(), script.sha1().to_owned(), text.clone());
-            spawn_local(async move {
-                if let Err(error) = store.write(&mesh, async |namespace| namespace.set(&sha1, &text).await).await {
-                    tracing::debug!("the script {sha1} is not in {}: {error}", store.name());
-                }
-            })
+    async fn add(&self, text: &Bytes, store: Store) -> Result<Arc<Script>, Reply> {
+        let script = self.compile(text, store == Store::LoadedScripts).await?;
+        let (mesh, sha1, text) = (self.mesh.clone(), script.sha1().to_owned(), text.clone());
+        let storing = spawn_local(async move {
+            if let Err(error) = store.write(&mesh, async |namespace| namespace.set(&sha1, &text).await).await {
+                tracing::debug!("the script {sha1} is not in {}: {error}", store.name());
+            }
         });
-        // The writes go on after the timeout.
-        let _ = tokio::time::timeout(MESH_TIMEOUT, join_all(storing)).await;
+        // The write goes on after the timeout.
+        let _ = tokio::time::timeout(MESH_TIMEOUT, storing).await;
         Ok(script)
     }
 

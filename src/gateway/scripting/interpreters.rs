@@ -47,8 +47,7 @@ pub(crate) enum Tier {
     Short,
     /// In a small state, after a wait for a slot.
     Small,
-    /// In a small state, on a thread of its own: for one long operation, and for direct mode, where a script cannot
-    /// start again after a write.
+    /// In a small state, on a thread of its own, for one long operation.
     Direct,
     /// In a large state.
     Large,
@@ -82,9 +81,6 @@ pub(crate) trait Commands {
 
     /// As `meshwork_lua::Server::may_call`.
     fn may_call(&self, arguments: &[Bytes]) -> Option<bool>;
-
-    /// Whether the script's changes so far can be rolled back.
-    fn may_repeat(&self) -> bool;
 }
 
 /// One script through all its tiers: its time, and whether it was killed.
@@ -239,7 +235,7 @@ impl Interpreters {
         done.map_err(|stop| match (stop, tier) {
             (Stop::Aborted, _) => halt.unwrap_or(Halt::NoWorker),
             (_, Tier::Short | Tier::Small) => Halt::Outgrew(Tier::Large),
-            (_, Tier::Direct) if commands.may_repeat() => Halt::Outgrew(Tier::Thread),
+            (_, Tier::Direct) => Halt::Outgrew(Tier::Thread),
             (Stop::Memory, Tier::Large) => Halt::Outgrew(Tier::Thread),
             _ => Halt::Stopped(stop),
         })
@@ -347,10 +343,6 @@ mod tests {
 
         fn may_call(&self, _: &[Bytes]) -> Option<bool> {
             Some(true)
-        }
-
-        fn may_repeat(&self) -> bool {
-            true
         }
     }
 

@@ -2,7 +2,6 @@
 
 use crate::exec::COMMAND_TIMEOUT;
 use meshwork_client::{ClientControl, ControlReply, Error, ErrorKind, Mesh, Namespace, NamespaceSettings};
-use meshwork_core::features::Feature;
 use meshwork_core::id::NamespaceId;
 use meshwork_core::namespace::{Eviction, Mode};
 use std::time::{Duration, Instant};
@@ -19,9 +18,9 @@ const NAMESPACE_POLL: Duration = Duration::from_millis(5);
 /// One of the namespaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Store {
-    /// The texts of all scripts, by their SHA1.
+    /// The texts of `EVAL`, by their SHA1.
     Scripts,
-    /// Those of `SCRIPT LOAD` again, where the texts of `EVAL` cannot evict them.
+    /// Those of `SCRIPT LOAD`, where the texts of `EVAL` cannot evict them.
     LoadedScripts,
     /// The libraries of `FUNCTION LOAD`. They run with their caller's rights, so no client may change them directly.
     Functions,
@@ -60,7 +59,6 @@ impl Store {
 
     /// Creates the namespace with the replicas and the durability of database 0.
     async fn create(self, mesh: &Mesh) -> Result<(), Error> {
-        let create = async |settings| mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop);
         let mut settings = mesh.fitting(NamespaceSettings::new(self.name())).await?;
         let ControlReply::Status(status) = mesh.control(ClientControl::Status).await? else {
             return Err(Error::new(ErrorKind::Unsupported, "the node has answered a request for its status otherwise"));
@@ -71,12 +69,6 @@ impl Store {
         if let Some(first) = namespaces(mesh).await?.into_iter().find(is_first) {
             settings.ack = first.ack;
         }
-        // A mesh without this feature has only open namespaces. `EVALSHA` must still work at each of its nodes.
-        let is_off =
-            |feature: Feature| status.upgrade.iter().flat_map(|it| &it.off).any(|off| off.name == feature.name());
-        if self == Self::Scripts && is_off(Feature::NamespaceLimits) {
-            return create(settings).await;
-        }
         settings.readers = vec![NO_CLIENT.to_owned()];
         settings.writers = vec![NO_CLIENT.to_owned()];
         if self == Self::Functions {
@@ -85,7 +77,7 @@ impl Store {
         } else {
             settings.memory_max = Some(TEXTS_BYTES_MAX);
         }
-        create(settings).await
+        mesh.control(ClientControl::NamespaceCreate(Box::new(settings))).await.map(drop)
     }
 }
 

@@ -1,7 +1,7 @@
 //! `CLIENT LIST` for the whole mesh: reads the connections of each node that is up, a page at a time.
 //!
-//! The messages have `Purpose::Jobs` and the sender's id as their channel, which forwarding and older nodes ignore. A
-//! node without a Redis port returns such a message to its sender.
+//! The messages have `Purpose::Jobs` and the sender's id as their channel, which forwarding ignores. A node
+//! without a Redis port returns such a message to its sender.
 //!
 //! Invariants:
 //! - The reply has the connections of all these nodes, or is an error.
@@ -218,8 +218,7 @@ impl ClientLister {
             }
         }
         Err(format!(
-            "UNAVAILABLE the node {} did not list its clients; it is unreachable, overloaded or of an older version: \
-             retry, or upgrade it",
+            "UNAVAILABLE the node {} did not list its clients; it is unreachable or overloaded: retry",
             member.name
         ))
     }

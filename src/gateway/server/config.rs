@@ -25,9 +25,9 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The Redis eviction policy that is closest to that of a namespace.
 pub(crate) fn eviction_policy(settings: Option<&NamespaceSettings>) -> &'static str {
     match settings.map(|settings| settings.eviction) {
-        Some(Eviction::None) if settings.is_some_and(NamespaceSettings::evicts_volatile) => "volatile-lfu",
+        Some(Eviction::Volatile) => "volatile-lfu",
         Some(Eviction::None) => "noeviction",
-        Some(Eviction::On) | None => "allkeys-lfu",
+        _ => "allkeys-lfu",
     }
 }
 
@@ -85,10 +85,10 @@ pub(crate) async fn set_events(shared: &Shared, named: &[u8], may_remove: bool) 
             sleep(ASK_EVERY).await;
             continue;
         };
-        let classes = after(before.keyspace_events())?;
+        let classes = after(&before.keyspace_events)?;
         // The later of two concurrent changes wins, so classes that were added may have to be added again.
-        if classes != before.keyspace_events() && (written.is_none() || !may_remove && !is_late) {
-            let changed = Box::new(before.clone().with_keyspace_events(&classes));
+        if classes != before.keyspace_events && (written.is_none() || !may_remove && !is_late) {
+            let changed = Box::new(NamespaceSettings { keyspace_events: classes.clone(), ..before.clone() });
             let change = ClientControl::NamespaceChange { before: Box::new(before), after: changed };
             match shared.mesh.control(change).await {
                 Ok(_) => written = Some(classes),
@@ -109,7 +109,7 @@ async fn all_members(shared: &Shared, test: impl Fn(&str) -> bool) -> bool {
     let passes = async |member: &MemberStatus| {
         let asked = shared.mesh.control_at(member.address, ClientControl::NamespaceList);
         let Ok(Ok(ControlReply::Namespaces(all))) = timeout(MEMBER_TIMEOUT, asked).await else { return true };
-        all.iter().filter(|settings| settings.name == SETTINGS_NAMESPACE).all(|it| test(it.keyspace_events()))
+        all.iter().filter(|settings| settings.name == SETTINGS_NAMESPACE).all(|it| test(&it.keyspace_events))
     };
     let live = status.members.iter().filter(|member| member.role != "removed" && member.health != "down");
     join_all(live.map(passes)).await.into_iter().all(|passes| passes)

@@ -5,10 +5,7 @@ use crate::resp::reply::Reply;
 use crate::server::Shared;
 use futures_util::future::join_all;
 use meshwork_client::{ClientControl, ControlReply, LocalLink};
-use meshwork_core::{
-    mesh_settings::{DATABASES, usual_namespace},
-    wire::control::SettingsRequest,
-};
+use meshwork_core::mesh_settings::{DATABASES, usual_namespace};
 use std::{
     sync::{
         Arc,
@@ -78,12 +75,11 @@ impl Shared {
             }
             // After a deletion, the operator may be about to create the namespace with other settings.
             let is_deleted = table.all().any(|known| known.id == id);
-            let is_new =
-                node.mesh_settings().settings.has_defaults() && !is_deleted && *name == usual_namespace(number);
+            let is_new = !is_deleted && *name == usual_namespace(number);
             if !is_new && !self.options.may_create {
                 return Ok(());
             }
-            let request = SettingsRequest::FirstUse { name: name.clone(), like: self.options.databases[0].clone() };
+            let request = ClientControl::FirstUse { name: name.clone(), like: self.options.databases[0].clone() };
             let refusal = self.mesh.settings_request(None, request).await.err();
             if begun.elapsed() >= COMMAND_TIMEOUT {
                 let why = refusal.as_ref().map_or("this node has not stored it yet", |error| error.message());

@@ -18,6 +18,7 @@ pub(crate) const SHARD_BYTES_MIN: u64 = 16 << 20;
 
 /// One thing that keeps a node from starting, or from using its memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConfigProblem {
     /// Which setting.
     pub name: &'static str,
@@ -77,7 +78,10 @@ impl Config {
         let found = [
             ("node.shards", too_few(self.node.shards, self.memory.bytes())),
             ("tier.dir", self.tier_warning()),
-            ("cluster.replace_after", super::healing::idle_replacement(&self.healing, self.cluster.manual_layout)),
+            (
+                "cluster.replace_after",
+                super::healing::idle_replacement(&self.cluster.healing, self.cluster.manual_layout),
+            ),
         ];
         let warning =
             |(name, what): (_, Option<String>)| Some(ConfigProblem { name, origin: self.origin(name), what: what? });
@@ -166,7 +170,7 @@ impl Config {
         {
             add("http.tokens", what);
         }
-        if let Some(tokens) = &self.resp_tokens
+        if let Some(tokens) = &self.resp.tokens
             && let Err(what) = Tokens::read(tokens)
         {
             add("resp.tokens", what);

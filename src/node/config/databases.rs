@@ -13,7 +13,7 @@ pub(crate) const DURABLE_DATABASE: &str = "db0";
 impl Config {
     /// Maps database 0 if `resp.durable` is set. An error names the setting that contradicts it.
     pub(super) fn apply_durable(&mut self) -> Result<(), &'static str> {
-        if !self.resp_durable {
+        if !self.resp.durable {
             return Ok(());
         }
         if self.node.data_dir.is_none() {
@@ -22,8 +22,8 @@ impl Config {
         if self.namespaces.iter().any(|it| it.name == DURABLE_DATABASE && !it.ack.is_durable()) {
             return Err("the table of the namespace db0 keeps it in memory: give it ack = \"log\"");
         }
-        match self.resp_databases.first().map(String::as_str) {
-            None => self.resp_databases.push(DURABLE_DATABASE.to_owned()),
+        match self.resp.databases.first().map(String::as_str) {
+            None => self.resp.databases.push(DURABLE_DATABASE.to_owned()),
             Some(DURABLE_DATABASE) => {}
             Some(_) => return Err("resp.databases maps database 0 to another namespace: put db0 first in that list"),
         }
@@ -36,23 +36,25 @@ impl Config {
     /// The configuration with which this node founds a mesh. `cluster.default_durable` yields to every setting that
     /// describes another database 0.
     pub(crate) fn for_founding(&self) -> Self {
-        let mut founder = Self { resp_durable: true, ..self.clone() };
-        let is_cache = self.default_eviction == "on" || self.namespaces.iter().any(|it| it.name == "default");
-        let is_durable = self.default_durable && !is_cache && founder.apply_durable().is_ok();
+        let mut founder = self.clone();
+        founder.resp.durable = true;
+        let is_cache =
+            self.cluster.default_eviction == Eviction::On || self.namespaces.iter().any(|it| it.name == "default");
+        let is_durable = self.cluster.default_durable && !is_cache && founder.apply_durable().is_ok();
         if is_durable { founder } else { self.clone() }
     }
 
     /// Whether database 0 is a durable `db0`, by `resp.durable` or by a table as the chart writes it.
     pub(crate) fn has_durable_database(&self) -> bool {
         let has_table = self.namespaces.iter().any(|it| it.name == DURABLE_DATABASE && it.ack.is_durable());
-        self.resp_durable || has_table && self.resp_databases.first().is_some_and(|name| name == DURABLE_DATABASE)
+        self.resp.durable || has_table && self.resp.databases.first().is_some_and(|name| name == DURABLE_DATABASE)
     }
 
     /// The namespace that `resp.durable` asks for, unless a table describes it.
     pub(crate) fn durable_database(&self) -> Option<Namespace> {
         let (n, has_table) = (self.cluster.n, self.namespaces.iter().any(|it| it.name == DURABLE_DATABASE));
         let (r, w, usual) = (n / 2 + 1, n / 2 + 1, Namespace::new(DURABLE_DATABASE));
-        (self.resp_durable && !has_table).then_some(Namespace {
+        (self.resp.durable && !has_table).then_some(Namespace {
             n,
             r,
             w,
@@ -63,14 +65,14 @@ impl Config {
     }
 
     /// The eviction policy that `default` gets if this node founds the mesh.
-    pub(crate) fn founding_eviction(&self) -> &'static str {
+    pub(crate) fn founding_eviction(&self) -> Eviction {
         let table = self.namespaces.iter().find(|it| it.name == "default" && !self.takes_usual_eviction(it));
-        table.map_or(self.default_eviction, Namespace::eviction_name)
+        table.map_or(self.cluster.default_eviction, |it| it.eviction)
     }
 
     /// Whether neither the table of a namespace nor a program has chosen its policy.
     fn takes_usual_eviction(&self, namespace: &Namespace) -> bool {
-        let is_plain = namespace.eviction == Eviction::On && namespace.send() == SendMode::Values;
+        let is_plain = namespace.eviction == Eviction::On && namespace.send == SendMode::Values;
         is_plain && self.without_eviction.contains(&namespace.name)
     }
 

@@ -12,6 +12,7 @@ fn hint(nearest: &Option<String>) -> String {
 
 /// A configuration that cannot be used. Nothing was started; fix the named setting and start again.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The file is missing or may not be read.
     #[error("cannot read {}: {source}; check the path, or write one with `meshwork config init`", path.display())]

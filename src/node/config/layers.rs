@@ -24,6 +24,7 @@ use toml::{
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Origin {
     /// `--set`.
     Flag,

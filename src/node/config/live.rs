@@ -51,7 +51,7 @@ impl Config {
         let changed = new.regions.iter().filter(|region| !self.regions.contains(region));
         reloaded.applied.extend(changed.map(|region| format!("[[region]] {}", region.name)));
         (self.regions, self.region_origins) = (new.regions, new.region_origins);
-        self.transfer_rate = new.transfer_rate;
+        self.node.transfer_rate = new.node.transfer_rate;
         if !toggles_encryption {
             self.encryption_keys = new.encryption_keys;
         }

@@ -21,6 +21,7 @@ mod namespace_table;
 mod placement;
 mod quantity;
 mod region_table;
+mod resp;
 mod schema;
 mod tier;
 
@@ -40,13 +41,14 @@ pub(crate) use placement::placement_text;
 pub use quantity::MemoryLimit;
 pub(crate) use quantity::format_bytes;
 pub(crate) use region_table::check_region;
+pub use resp::RespSection;
 pub use tier::TierSection;
 
 use layers::{Layers, Value};
 use meshwork_core::{
     config::NEVER_BOOTSTRAP,
     limits,
-    namespace::{Namespace, Reads},
+    namespace::{Eviction, Namespace, Reads},
     region::Region,
     ring::role::{WEIGHT_MAX, ZONE_BYTES_MAX},
 };
@@ -63,6 +65,7 @@ use std::{
 
 /// How log lines look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[non_exhaustive]
 pub enum LogFormat {
     /// Text on a terminal, else JSON.
     #[default]
@@ -73,8 +76,9 @@ pub enum LogFormat {
     Json,
 }
 
-/// `[cluster]`: must agree on every node.
+/// `[cluster]`: should be equal on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClusterSection {
     /// The cluster's name.
     pub name: String,
@@ -89,10 +93,21 @@ pub struct ClusterSection {
     pub replace_by_name: bool,
     /// `cluster.layout = "manual"`: joins, weights and zones wait for `plan commit`.
     pub manual_layout: bool,
+    /// `cluster.replace_after`, `cluster.remove_after` and `cluster.when_cut_off`.
+    pub healing: HealingConfig,
+    /// `cluster.placement = "slots"`: a key's Redis slot selects its partition.
+    pub slot_placement: bool,
+    /// `cluster.default_eviction`: the eviction policy of the namespace `default` of a new mesh.
+    pub default_eviction: Eviction,
+    /// `cluster.default_reads`: how the namespace `default` of a new mesh reads.
+    pub default_reads: Reads,
+    /// `cluster.default_durable`: as `resp.durable`, but only in a mesh that this node founds.
+    pub default_durable: bool,
 }
 
 /// `[node]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NodeSection {
     /// The node's name, which its certificate must cover.
     pub name: String,
@@ -108,10 +123,17 @@ pub struct NodeSection {
     pub warming_max: Duration,
     /// How long a stopping node waits for requests in flight.
     pub drain: Duration,
+    /// How long the binary waits for the node to leave the layout after SIGTERM; `None`: it stays a member.
+    pub leave_on_sigterm: Option<Duration>,
+    /// How long the binary in a pod waits after SIGTERM, for its leave or for its turn to stop.
+    pub leave_timeout: Duration,
+    /// Bytes a second for range transfer to this node, and as many for its repair.
+    pub transfer_rate: u64,
 }
 
 /// `[transport]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TransportSection {
     /// UDP address of shard 0. With port 0 the node picks consecutive free ports.
     pub listen: SocketAddr,
@@ -123,6 +145,7 @@ pub struct TransportSection {
 
 /// `[tls]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TlsSection {
     /// The three PEM files.
     pub files: TlsFiles,
@@ -132,6 +155,7 @@ pub struct TlsSection {
 
 /// `[storage]`: how the disk is used, where there is a `node.data_dir`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct StorageSection {
     /// Longest time that a stored write stays unsynced.
     pub sync_every: Duration,
@@ -153,6 +177,7 @@ pub struct HttpAccess {
 
 /// `[log]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LogSection {
     /// A filter of `tracing-subscriber`.
     pub level: String,
@@ -165,24 +190,10 @@ pub struct LogSection {
 pub struct Config {
     /// Settings that must agree on every node.
     pub cluster: ClusterSection,
-    /// `cluster.replace_after`, `cluster.remove_after` and `cluster.when_cut_off`.
-    pub healing: HealingConfig,
     /// This node.
     pub node: NodeSection,
-    /// How long the binary waits for the node to leave the layout after SIGTERM; `None`: it stays a member.
-    pub leave_on_sigterm: Option<Duration>,
-    /// How long the binary in a pod waits after SIGTERM, for its leave or for its turn to stop.
-    pub leave_timeout: Duration,
     /// The machine of this node's pod, from `MESHWORK_MACHINE`.
     pub(crate) machine: Option<String>,
-    /// Bytes a second for range transfer to this node, and as many for its repair.
-    pub transfer_rate: u64,
-    /// `cluster.placement = "slots"`: a key's Redis slot selects its partition.
-    pub slot_placement: bool,
-    /// `cluster.default_eviction`: the eviction policy of the namespace `default` of a new mesh.
-    pub default_eviction: &'static str,
-    /// `cluster.default_reads`: how the namespace `default` of a new mesh reads.
-    pub default_reads: Reads,
     /// Sockets.
     pub transport: TransportSection,
     /// Certificates.
@@ -207,38 +218,8 @@ pub struct Config {
     pub http: Option<SocketAddr>,
     /// Rights of callers there.
     pub http_access: HttpAccess,
-    /// Address of the Redis protocol, which the binary opens; `None`: it is off.
-    pub resp: Option<SocketAddr>,
-    /// The file with the passwords of Redis clients on other machines; `None`: they need certificates.
-    pub resp_tokens: Option<PathBuf>,
-    /// Namespaces that Redis clients find as their first databases.
-    pub resp_databases: Vec<String>,
-    /// Whether database 0 is the durable namespace `db0`.
-    pub resp_durable: bool,
-    /// `cluster.default_durable`: as `resp_durable`, but only in a mesh that this node founds.
-    pub default_durable: bool,
-    /// Whether the Redis port emulates Redis Cluster.
-    pub resp_cluster: bool,
-    /// Whether each node of that cluster lists and counts only a share of the keys.
-    pub resp_splits_keys: bool,
-    /// Whether a node of that cluster answers `MOVED` for the slots of the others.
-    pub resp_redirects: bool,
-    /// The master names for which the Redis port answers clients of Sentinel.
-    pub resp_sentinel_masters: Vec<String>,
-    /// The host name under which cluster and Sentinel replies name this node.
-    pub resp_hostname: Option<String>,
-    /// Whether Redis clients may use TLS 1.2.
-    pub resp_allows_tls12: bool,
-    /// Whether Redis clients on other machines may connect without TLS.
-    pub resp_allows_plaintext: bool,
-    /// Whether `CLIENT LIST` has the connections of all nodes.
-    pub resp_lists_mesh_clients: bool,
-    /// Whether each command of a Redis pipeline waits for the one before it.
-    pub resp_orders_all_commands: bool,
-    /// How long the Redis port keeps serving after SIGTERM.
-    pub resp_stop_delay: Duration,
-    /// The time limit of a script or transaction at the Redis port.
-    pub resp_transaction_timeout: Duration,
+    /// The Redis port, which the binary opens.
+    pub resp: RespSection,
     /// Logging, for the binary.
     pub log: LogSection,
     /// Namespaces to create where they are missing.
@@ -272,6 +253,7 @@ struct Source {
 
 /// One line of `config show`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SettingValue {
     /// `section.key`.
     pub name: &'static str,
@@ -280,14 +262,6 @@ pub struct SettingValue {
     /// Where it came from.
     pub origin: Origin,
 }
-
-/// The former name of [`SettingValue`].
-#[deprecated(note = "renamed to `SettingValue`")]
-pub type Shown = SettingValue;
-
-/// The former name of [`ConfigProblem`].
-#[deprecated(note = "renamed to `ConfigProblem`")]
-pub type Problem = ConfigProblem;
 
 impl Config {
     /// Reads the file, the `MESHWORK_SECTION__KEY` variables of `environment`, and `sets` (`section.key=value`). Later
@@ -327,24 +301,25 @@ impl Config {
                     nodes => nodes,
                 },
                 replace_by_name: read.boolean("cluster.replace_by_name"),
+                healing: healing::read(&read)?,
+                slot_placement: placement::read(&read)?,
+                default_eviction: read.parsed("cluster.default_eviction", |text| {
+                    let named = Eviction::named(text);
+                    named.ok_or_else(|| {
+                        "must be \"volatile\", \"on\" or \"none\": choose one, or leave it out".to_owned()
+                    })
+                })?,
+                default_reads: read.parsed("cluster.default_reads", |text| {
+                    let named = Reads::ALL.into_iter().find(|reads| reads.name() == text);
+                    named.ok_or_else(|| "must be \"quorum\" or \"leased\": choose one, or leave it out".to_owned())
+                })?,
+                default_durable: read.boolean("cluster.default_durable"),
                 manual_layout: match read.text("cluster.layout").as_deref() {
                     Some("manual") => true,
                     Some("auto") | None => false,
                     Some(_) => return Err(read.bad("cluster.layout", "take \"auto\" or \"manual\"".to_owned())),
                 },
             },
-            slot_placement: placement::read(&read)?,
-            default_eviction: read.parsed("cluster.default_eviction", |text| {
-                let named = meshwork_core::namespace::EVICTION_NAMES.into_iter().find(|name| *name == text);
-                named.ok_or_else(|| "must be \"volatile\", \"on\" or \"none\": choose one, or leave it out".to_owned())
-            })?,
-            default_reads: read.parsed("cluster.default_reads", |text| {
-                let named = Reads::ALL.into_iter().find(|reads| reads.name() == text);
-                named.ok_or_else(|| "must be \"quorum\" or \"leased\": choose one, or leave it out".to_owned())
-            })?,
-            healing: healing::read(&read)?,
-            leave_on_sigterm: read.boolean("node.leave_on_sigterm").then_some(leave_timeout),
-            leave_timeout,
             machine: None,
             node: NodeSection {
                 name: read.name("node.name", "this host has no name: set node.name")?,
@@ -353,11 +328,13 @@ impl Config {
                 shards: read.within("node.shards", 1..=i64::from(limits::SHARDS_MAX))?,
                 data_dir: read.text("node.data_dir").filter(|dir| !dir.is_empty()).map(PathBuf::from),
                 warming_max: read.parsed("node.warming_max", quantity::parse_duration)?,
+                leave_on_sigterm: read.boolean("node.leave_on_sigterm").then_some(leave_timeout),
+                leave_timeout,
+                transfer_rate: read.parsed("node.transfer_rate", |text| {
+                    size_within(text.strip_suffix("/s").unwrap_or(text), TRANSFER_RATE)
+                })?,
                 drain: read.parsed("node.drain", quantity::parse_duration)?,
             },
-            transfer_rate: read.parsed("node.transfer_rate", |text| {
-                size_within(text.strip_suffix("/s").unwrap_or(text), TRANSFER_RATE)
-            })?,
             transport: TransportSection {
                 listen: read.parsed("transport.listen", address)?,
                 advertise: match read.text("transport.advertise") {
@@ -404,56 +381,7 @@ impl Config {
                 open: read.parsed("http.open", str::parse)?,
                 tokens: read.text("http.tokens").filter(|path| !path.is_empty()).map(PathBuf::from),
             },
-            resp: read.parsed("resp.listen", |text| match text {
-                "off" => Ok(None),
-                text => address(text).map(Some),
-            })?,
-            resp_databases: read.texts("resp.databases", |name| {
-                let namespace = Namespace::new(name);
-                namespace.check(namespace.n).map_err(|error| error.to_string())
-            })?,
-            resp_durable: read.boolean("resp.durable"),
-            default_durable: read.boolean("cluster.default_durable"),
-            resp_cluster: read.parsed("resp.cluster_mode", |text| match text {
-                "off" => Ok(false),
-                "cluster" | "redirect" | "emulated" => Ok(true),
-                _ => Err("take \"off\", \"cluster\", \"redirect\" or \"emulated\"".to_owned()),
-            })?,
-            resp_splits_keys: read
-                .text("resp.cluster_mode")
-                .is_some_and(|mode| mode == "cluster" || mode == "redirect"),
-            resp_redirects: read.text("resp.cluster_mode").is_some_and(|mode| mode == "redirect"),
-            resp_sentinel_masters: read.texts("resp.sentinel_masters", |name| {
-                let is_word = !name.is_empty() && !name.contains(|it: char| it.is_whitespace() || it.is_control());
-                if is_word { Ok(()) } else { Err("take names without spaces, such as \"mymaster\"".to_owned()) }
-            })?,
-            resp_hostname: read.parsed("resp.announce_hostname", hostname)?,
-            resp_allows_tls12: read.parsed("resp.tls_min_version", |text| match text {
-                "1.2" => Ok(true),
-                "1.3" => Ok(false),
-                _ => Err("take \"1.3\" or \"1.2\"".to_owned()),
-            })?,
-            resp_allows_plaintext: read.boolean("resp.allow_plaintext"),
-            resp_lists_mesh_clients: read.parsed("resp.client_list", |text| match text {
-                "node" => Ok(false),
-                "mesh" => Ok(true),
-                _ => Err("take \"node\" or \"mesh\"".to_owned()),
-            })?,
-            resp_orders_all_commands: read.parsed("resp.pipeline_order", |text| match text {
-                "runs" => Ok(false),
-                "complete" => Ok(true),
-                _ => Err("take \"runs\" or \"complete\"".to_owned()),
-            })?,
-            resp_stop_delay: read.parsed("resp.stop_delay", |text| match quantity::parse_duration(text)? {
-                delay if delay > Duration::from_secs(300) => Err("take a time from \"0s\" to \"5m\"".to_owned()),
-                delay => Ok(delay),
-            })?,
-            resp_transaction_timeout: read.parsed("resp.transaction_timeout", |text| {
-                let timeout = quantity::parse_duration(text)?;
-                let fits = (Duration::from_millis(100)..=Duration::from_secs(3_600)).contains(&timeout);
-                if fits { Ok(timeout) } else { Err("take a time from \"100ms\" to \"1h\"".to_owned()) }
-            })?,
-            resp_tokens: read.text("resp.tokens").filter(|path| !path.is_empty()).map(PathBuf::from),
+            resp: resp::read(&read)?,
             log: LogSection {
                 level: read.parsed("log.level", level::parse)?,
                 format: read.parsed("log.format", |text| match text {
@@ -473,7 +401,6 @@ impl Config {
             unit_warnings: unit_warnings(layers),
             pem: None,
         };
-        config.check_resp(&read)?;
         for (namespace, origin) in &layers.namespaces {
             let refuse = |message: String| ConfigError::Namespace { origin: origin.clone(), message };
             namespace.check(config.cluster.n).map_err(|error| refuse(error.to_string()))?;
@@ -488,13 +415,13 @@ impl Config {
                 return Err(refuse(format!("{:?} stands here twice; remove one", namespace.name)));
             }
             let takes_default = namespace.name == "default" && !layers.names_default_reads;
-            let reads = if takes_default { config.default_reads } else { namespace.reads() };
-            config.namespaces.push(namespace.clone().with_reads(reads));
+            let reads = if takes_default { config.cluster.default_reads } else { namespace.reads };
+            config.namespaces.push(Namespace { reads, ..namespace.clone() });
             if !layers.with_value_max.contains(&namespace.name) {
                 config.without_value_max.push(namespace.name.clone());
             }
         }
-        if config.default_durable && config.node.data_dir.is_none() {
+        if config.cluster.default_durable && config.node.data_dir.is_none() {
             return Err(read.bad("cluster.default_durable", "this node has no disk: set node.data_dir".to_owned()));
         }
         config.apply_durable().map_err(|reason| read.bad("resp.durable", reason.to_owned()))?;
@@ -502,26 +429,6 @@ impl Config {
             .map(|(name, (value, origin))| (*name, Source { value: value.to_string(), origin: origin.clone() }))
             .collect();
         Ok(config)
-    }
-
-    /// Rejects settings of the Redis port that contradict each other.
-    fn check_resp(&self, read: &Reader<'_>) -> Result<(), ConfigError> {
-        if self.resp_allows_plaintext && self.resp_tokens.is_none() {
-            let reason = "clients without TLS need a password: set resp.tokens to a file with a line from \
-                          `meshwork token create NAME --rights data`";
-            return Err(read.bad("resp.allow_plaintext", reason.to_owned()));
-        }
-        if self.resp_lists_mesh_clients && self.resp_cluster {
-            let reason = "cluster clients ask every node, and would get each connection several times: take \"node\", \
-                          or set resp.cluster_mode = \"off\"";
-            return Err(read.bad("resp.client_list", reason.to_owned()));
-        }
-        if !self.resp_sentinel_masters.is_empty() && self.resp_splits_keys {
-            let reason = "clients of Sentinel ask one node, which would list only its share of the keys: set \
-                          resp.cluster_mode = \"off\" or \"emulated\"";
-            return Err(read.bad("resp.sentinel_masters", reason.to_owned()));
-        }
-        Ok(())
     }
 
     /// Whether this node replaces a down member with the same name. `cluster.replace_by_name` decides if it is set.
@@ -643,14 +550,6 @@ fn size_within(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
 
 fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| "write an IP address and a port, like 0.0.0.0:7400 or [::]:7400".to_owned())
-}
-
-/// A DNS name; `None` for the empty text.
-fn hostname(text: &str) -> Result<Option<String>, String> {
-    if text.len() > 253 || !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
-        return Err("write a host name without a port, like mesh-0.mesh.example.com".to_owned());
-    }
-    Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
 fn host_and_port(text: &str) -> Result<String, String> {

@@ -8,8 +8,8 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-/// This file parses the strings of these keys. All but `eviction` take an integer, or a string with a unit.
-const PARSED: [&str; 5] = ["eviction", "ttl_default", "ttl_max", "value_max", "memory_max"];
+/// This file parses the strings of these keys. They take an integer, or a string with a unit.
+const PARSED: [&str; 4] = ["ttl_default", "ttl_max", "value_max", "memory_max"];
 
 /// Returns the namespace and the warnings about its units. `at` gives the origin of a position in the file.
 pub(super) fn convert(
@@ -25,7 +25,7 @@ pub(super) fn convert(
         }
     }
     let rest: toml::de::ValueDeserializer<'_> = Spanned::new(table.span(), DeValue::Table(rest)).into_deserializer();
-    let mut namespace = Namespace::deserialize(rest).map_err(|error| ConfigError::Namespace {
+    let mut namespace = <Namespace as Deserialize>::deserialize(rest).map_err(|error| ConfigError::Namespace {
         origin: at(error.span().unwrap_or_else(|| table.span()).start),
         message: error.message().to_owned(),
     })?;
@@ -35,10 +35,6 @@ pub(super) fn convert(
         let millis = || quantity::parse_duration(text).map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
         let bytes = || quantity::parse_bytes(text).map_err(wrong);
         match name {
-            "eviction" => {
-                let unknown = |_| wrong("take \"on\", \"volatile\" or \"none\"".into());
-                namespace = namespace.with_eviction_name(text).map_err(unknown)?;
-            }
             "ttl_default" => namespace.ttl_default = Some(millis().map_err(wrong)?),
             "ttl_max" => namespace.ttl_max = Some(millis().map_err(wrong)?),
             // `Namespace::check` rejects a size above the limit.
@@ -49,5 +45,5 @@ pub(super) fn convert(
             warnings.extend(quantity::size_warning(text).map(|warning| (origin, format!("{name} = {warning}"))));
         }
     }
-    Ok((namespace.normalized(), warnings))
+    Ok((namespace, warnings))
 }

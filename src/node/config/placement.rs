@@ -35,12 +35,12 @@ pub(crate) fn placement_text(cluster: ClusterId) -> String {
 impl Config {
     /// The id of a new cluster: its certificate's id `plain`, with the configured placement.
     pub(crate) fn placed(&self, plain: ClusterId) -> ClusterId {
-        if self.slot_placement { plain.with_slot_placement(self.cluster.partitions) } else { plain }
+        if self.cluster.slot_placement { plain.with_slot_placement(self.cluster.partitions) } else { plain }
     }
 
     /// Rejects a data directory of the cluster `stored`, if its keys have other hashes.
     pub(crate) fn check_placement(&self, stored: ClusterId) -> Result<(), StartError> {
-        if stored.slot_partitions() == self.slot_placement.then_some(self.cluster.partitions) {
+        if stored.slot_partitions() == self.cluster.slot_placement.then_some(self.cluster.partitions) {
             return Ok(());
         }
         let directory = self.node.data_dir.clone().unwrap_or_default();
@@ -51,6 +51,6 @@ impl Config {
             directory.display(),
             placement_text(stored)
         );
-        Err(StartError::Config(vec![ConfigProblem { name: NAME, origin: self.origin(NAME), what }]))
+        Err(StartError::Placement(ConfigProblem { name: NAME, origin: self.origin(NAME), what }))
     }
 }

@@ -203,7 +203,7 @@ fn render_namespace_key(key: &str) -> String {
         }
         "reads" => (
             "string",
-            word(&defaults.reads()),
+            word(&defaults.reads),
             "With `leased`, an owner with many reads [answers them alone](../operate/namespaces.md#leased-reads). With `quorum`, each read collects `r` votes.".into(),
         ),
         "trim_acked" => (
@@ -223,7 +223,7 @@ fn render_namespace_key(key: &str) -> String {
         ),
         "merge" => (
             "string",
-            word(&defaults.merge()),
+            word(&defaults.merge),
             "With `sessions`, a delete [wins over concurrent writes](merge-rules.md#sessions) in other regions, and the later expiry wins.".into(),
         ),
         "ack" => (
@@ -251,7 +251,7 @@ fn render_namespace_key(key: &str) -> String {
         ),
         "send" => (
             "string",
-            word(&defaults.send()),
+            word(&defaults.send),
             "What those regions get: `values`, `invalidations` or `deletes`. The last two need eviction.".into(),
         ),
         _ => panic!("describe the namespace key `{key}` here"),

@@ -135,7 +135,7 @@ fn a_region_that_cannot_be_is_named_with_its_line() {
     let linked = "[[namespace]]\nname = \"users\"\nregions = [\"us\"]\nsend = \"deletes\"\n";
     let config = load(&format!("{GOOD}{good}{linked}")).unwrap();
     assert_eq!((config.regions[0].cluster.as_str(), config.regions[0].ca.as_str()), ("us", authority.pem()));
-    assert_eq!((config.namespaces[0].regions(), config.namespaces[0].send().name()), (strings(&["us"]), "deletes"));
+    assert_eq!((config.namespaces[0].regions.clone(), config.namespaces[0].send.name()), (strings(&["us"]), "deletes"));
     assert_eq!(load(&format!("{GOOD}{good}cluster = \"prod\"\n")).unwrap().regions[0].cluster, "prod");
     let (leaf, key, empty) = (file(&pair.cert), file(&format!("{}{}", authority.pem(), pair.key)), file("text"));
     for (tables, words) in [
@@ -149,7 +149,7 @@ fn a_region_that_cannot_be_is_named_with_its_line() {
         (table(leaf.path()), "is no authority"),
         (table(key.path()), "contains a private key"),
         (table(empty.path()), "has no certificate"),
-        (linked.replace("deletes", "keys"), "FILE:10: [[namespace]]: send must be"),
+        (linked.replace("deletes", "keys"), "FILE:13: [[namespace]]: send must be"),
     ] {
         let error = load(&format!("{GOOD}{tables}")).unwrap_err();
         assert!(error.contains(words), "{error}");
@@ -296,8 +296,8 @@ fn a_table_names_volatile_eviction_and_the_merge_of_sessions() {
         let file = file(&format!("{GOOD}[[namespace]]\nname = \"users\"\n{lines}"));
         Config::load(Some(file.path()), [], &[]).map(|config| config.namespaces[0].clone())
     };
-    assert_eq!(load("eviction = \"volatile\"").unwrap().eviction_name(), "volatile");
-    assert_eq!(load("eviction = \"none\"\nmerge = \"sessions\"").unwrap().merge().name(), "sessions");
+    assert_eq!(load("eviction = \"volatile\"").unwrap().eviction.name(), "volatile");
+    assert_eq!(load("eviction = \"none\"\nmerge = \"sessions\"").unwrap().merge.name(), "sessions");
     assert!(load("eviction = \"lru\"").unwrap_err().to_string().contains("volatile"));
     assert!(load("merge = \"latest\"").unwrap_err().to_string().contains("standard or sessions"));
 }
@@ -306,7 +306,7 @@ fn a_table_names_volatile_eviction_and_the_merge_of_sessions() {
 fn the_table_of_default_takes_default_reads_unless_it_names_its_own() {
     let reads = |table: &str| {
         let file = file(&format!("{GOOD}[[namespace]]\n{table}"));
-        Config::load(Some(file.path()), [], &strings(&["cluster.default_reads=leased"])).unwrap().namespaces[0].reads()
+        Config::load(Some(file.path()), [], &strings(&["cluster.default_reads=leased"])).unwrap().namespaces[0].reads
     };
     assert_eq!(reads("name = \"default\"\nttl_default = \"1h\""), Reads::Leased);
     assert_eq!(reads("name = \"default\"\nreads = \"quorum\""), Reads::Quorum);

@@ -194,8 +194,6 @@ table! {
         PULLS: Counter "meshwork_collection_pulls_total" [] "Times this node began to fetch the differences of a large collection.";
         PULLS_FAILED: Counter "meshwork_collection_pulls_failed_total" [] "Pulls of large collections that found no source or no memory.";
         PULLED_BYTES: Counter "meshwork_collection_pulled_bytes_total" [] "Bytes that pulls of large collections received.";
-        OLD_CLIENT_HEADERS: Counter "meshwork_old_client_headers_total" []
-            "Reads that gave the header of a collection above 8 MiB to a client older than 0.1.3.";
         REPLICA_READS: Counter "meshwork_replica_reads_total" [] "Replica reads answered for other coordinators.";
         HINTS_DROPPED: Counter "meshwork_hints_dropped_total" [] "Hints dropped by age or bound.";
         EFFECTS_REPLAYED: Counter "meshwork_transaction_replays_total" []

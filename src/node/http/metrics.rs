@@ -88,7 +88,6 @@ fn feed_stats(stats: &ShardStats) {
     table::PULLS.counter(&[]).absolute(stats.pulls);
     table::PULLS_FAILED.counter(&[]).absolute(stats.pulls_failed);
     table::PULLED_BYTES.counter(&[]).absolute(stats.pulled_bytes);
-    table::OLD_CLIENT_HEADERS.counter(&[]).absolute(stats.old_client_headers);
     table::REPLICA_READS.counter(&[]).absolute(stats.replica_reads);
     table::EVICTIONS.counter(&[]).absolute(stats.evictions);
     table::COUNTERS_EVICTED.counter(&[]).absolute(stats.counters_evicted);

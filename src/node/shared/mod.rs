@@ -67,6 +67,7 @@ use tokio::sync::watch;
 
 /// Why a node is not running any more.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Stopped {
     /// `stop` was called, or the handle was dropped.
     #[error("the node was stopped")]
@@ -89,6 +90,7 @@ pub enum Stopped {
 
 /// Where a node can be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Addresses {
     /// UDP address that shard 0 listens on; shard i on port + i.
     pub listen: SocketAddr,
@@ -309,16 +311,12 @@ impl Shared {
         let namespace_stats = self.namespace_stats();
         let mesh = self.mesh_settings.borrow().settings.clone();
         let figures = request_stats::figures(&namespace_stats, &self.predictions.load());
-        NodeStatus {
-            disk: self.store.as_ref().map(|store| store.status()),
-            certificate_expires: Some(self.certificate_expires.load(Ordering::Relaxed)),
-            durations: Some(request_stats::durations(&namespace_stats)),
-            hints_for: Some(self.hints_for()),
-            namespaces: Some(reported_settings::with_databases(&self.config.borrow(), &mesh, figures)),
-            round_trips: Some(self.round_trips()),
-            regions: self.regions(),
-            ..status
-        }
+        status.disk = self.store.as_ref().map(|store| store.status());
+        status.certificate_expires = Some(self.certificate_expires.load(Ordering::Relaxed));
+        status.durations = request_stats::durations(&namespace_stats);
+        status.namespaces = reported_settings::with_databases(&self.config.borrow(), &mesh, figures);
+        (status.hints_for, status.round_trips, status.regions) = (self.hints_for(), self.round_trips(), self.regions());
+        status
     }
 
     /// Publishes the mesh settings of a view, if they have changed.

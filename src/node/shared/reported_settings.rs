@@ -10,20 +10,21 @@ use meshwork_core::{
 use std::collections::BTreeSet;
 
 pub(super) fn report(config: &Config, mesh: &MeshSettings, stats: &mut ShardStats) {
-    stats.slot_placement = config.slot_placement.into();
+    stats.slot_placement = config.cluster.slot_placement.into();
     stats.is_issuer = config.issuer_dir.is_some().into();
-    let is_unset = config.healing.remove_after.is_none() && config.origin("cluster.remove_after") == Origin::Default;
+    let is_unset =
+        config.cluster.healing.remove_after.is_none() && config.origin("cluster.remove_after") == Origin::Default;
     stats.remove_after_unset = is_unset.into();
     stats.machine_digest = config.machine.clone().map_or(0, |machine| digest([machine].into_iter()));
-    if config.resp.is_some() {
-        stats.resp_allows_plaintext = config.resp_allows_plaintext.into();
+    if config.resp.listen.is_some() {
+        stats.resp_allows_plaintext = config.resp.allows_plaintext.into();
         let renamed = renamed_databases(config, mesh);
         let first = renamed.first().filter(|(number, _)| *number == 0);
         stats.resp_first_database = first.map_or(0, |(_, name)| NamespaceId::of(name).0.into());
         stats.resp_databases_digest = digest(renamed.iter().map(|(number, name)| format!("{number} {name}")));
         let is_overridden =
             |(number, name): &(u32, &String)| mesh.database(*number).is_some_and(|mapped| mapped != *name);
-        stats.resp_databases_overridden = (0..).zip(&config.resp_databases).filter(is_overridden).count() as u64;
+        stats.resp_databases_overridden = (0..).zip(&config.resp.databases).filter(is_overridden).count() as u64;
     }
 }
 
@@ -36,7 +37,7 @@ pub(super) fn digest(lines: impl Iterator<Item = String>) -> u64 {
 
 /// The databases that the mesh or `resp.databases` adds, or maps to another namespace than usual.
 fn renamed_databases(config: &Config, mesh: &MeshSettings) -> Vec<(u32, String)> {
-    let all = (0..).zip(config.resp.map(|_| mesh.databases(&config.resp_databases)).unwrap_or_default());
+    let all = (0..).zip(config.resp.listen.map(|_| mesh.databases(&config.resp.databases)).unwrap_or_default());
     all.filter(|(number, name)| *number >= DATABASES || *name != usual_namespace(*number)).collect()
 }
 

@@ -79,7 +79,7 @@ impl TokenFiles {
     pub(crate) fn open(config: &Config) -> Self {
         Self {
             http: Watched::open("http.tokens", TokenPort::Http, config.http_access.tokens.as_ref()),
-            resp: Watched::open("resp.tokens", TokenPort::Redis, config.resp_tokens.as_ref()),
+            resp: Watched::open("resp.tokens", TokenPort::Redis, config.resp.tokens.as_ref()),
         }
     }
 

@@ -6,7 +6,6 @@ mod batches;
 mod code;
 mod durable;
 mod local_reads;
-mod old_names;
 pub(crate) mod reference;
 mod rejections;
 mod watch;

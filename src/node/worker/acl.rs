@@ -11,7 +11,7 @@ use meshwork_core::{
     id::NamespaceId,
     wire::{
         client::{Op, Request, Status},
-        control::{self, AnyRequest, ClientControl, SettingsRequest},
+        control::{self, ClientControl},
         frame::Decoder,
         local::Permission,
         traffic::Traffic,
@@ -50,10 +50,10 @@ impl Worker {
         decoder: &mut Decoder<'_>,
     ) -> Result<bool, (Status, String)> {
         let Some(entry) = self.out.links.get(link).filter(|_| !link.is_local()) else { return Ok(admin) };
-        let Ok(request) = control::decode::<AnyRequest>(id, decoder) else { return Ok(admin) };
+        let Ok(request) = control::decode::<ClientControl>(id, decoder) else { return Ok(admin) };
         let caller = &entry.link.peer().name;
         let granted = match &request {
-            AnyRequest::Client(ClientControl::NamespaceFlush(name)) if !admin => {
+            ClientControl::NamespaceFlush(name) if !admin => {
                 refusal_of(&self.access.permission(caller, NamespaceId::of(name), true)).map_or(Ok(true), Err)
             }
             _ => Ok(admin),
@@ -70,6 +70,10 @@ impl Worker {
     pub(crate) fn refusal(&mut self, link: LinkId, request: &Request<'_>) -> Option<(Status, String)> {
         if link.is_local() {
             return None;
+        }
+        // Such a client would take the header of a large collection for its value.
+        if request.op == Op::Get && !request.options.reads_pages {
+            return Some((Status::Invalid, "this client is too old for the mesh: upgrade it to 0.1.4 or later".into()));
         }
         let entry = self.out.links.get(link)?;
         if !matches!(entry.kind, LinkKind::Client { admin: false }) {
@@ -95,20 +99,14 @@ fn refusal_of(permission: &Permission) -> Option<(Status, String)> {
 }
 
 /// The words of the audit log for a request; `None` if it changes nothing.
-fn change_in(request: AnyRequest) -> Option<String> {
-    let request = match request {
-        AnyRequest::Client(request) => request,
-        AnyRequest::Settings(SettingsRequest::SettingsRead) => return None,
-        AnyRequest::Settings(SettingsRequest::SettingsChange(change)) => return Some(mesh_settings::describe(&change)),
-        AnyRequest::Settings(SettingsRequest::FirstUse { name, .. }) => {
-            return Some(format!("create the namespace {name}"));
-        }
-    };
+fn change_in(request: ClientControl) -> Option<String> {
     Some(match request {
         ClientControl::NamespaceCreate(namespace) => format!("create the namespace {}", namespace.name),
         ClientControl::NamespaceChange { after, .. } => format!("change the namespace {}", after.name),
         ClientControl::NamespaceFlush(name) => format!("empty the namespace {name}"),
         ClientControl::NamespaceDelete(name) => format!("delete the namespace {name}"),
+        ClientControl::FirstUse { name, .. } => format!("create the namespace {name}"),
+        ClientControl::SettingsChange(change) => mesh_settings::describe(&change),
         ClientControl::Change(change) => format!("{change:?}"),
         ClientControl::RegionChange(change) => match *change {
             RegionChange::Add { region, .. } | RegionChange::Declare(region) => {
@@ -118,6 +116,7 @@ fn change_in(request: AnyRequest) -> Option<String> {
         },
         ClientControl::Routing
         | ClientControl::RegionList
+        | ClientControl::SettingsRead
         | ClientControl::Status
         | ClientControl::Owners { .. }
         | ClientControl::NamespaceList
@@ -125,5 +124,6 @@ fn change_in(request: AnyRequest) -> Option<String> {
         | ClientControl::Plan
         | ClientControl::Traffic
         | ClientControl::Watch(_) => return None,
+        _ => "another request".to_owned(),
     })
 }

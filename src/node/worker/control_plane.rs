@@ -17,10 +17,9 @@ use crate::worker::dials::DialTarget;
 use crate::worker::links::LinkId;
 use crate::worker::regions::declare::{self, DeclaredRegions};
 use meshwork_core::{
-    features::Feature,
     id::{NamespaceId, NodeId},
     input::{Caller, NodeInput, PeerShard},
-    namespace::{Namespace, NamespaceTable, Reads},
+    namespace::{Eviction, Namespace, NamespaceTable, Reads},
     node::{Departure, Node},
     outbox::{NodeEvent, NodeOutbox, ShardReport},
     region::{RegionId, RegionReport},
@@ -30,7 +29,7 @@ use meshwork_core::{
     view::View,
     wire::{
         client::{Reply, Status},
-        control::{self, AnyRequest, ClientControl, ControlReply, PeerControl},
+        control::{self, ClientControl, ControlReply, PeerControl},
         hello::NodeHello,
     },
 };
@@ -84,8 +83,8 @@ pub(crate) struct ControlPlane {
     /// Configured namespaces that will be created once the node is ready.
     namespaces: Vec<Namespace>,
     regions: DeclaredRegions,
-    /// The last logged reason why a namespace waits: a missing region, or else a feature.
-    complained: Option<Option<String>>,
+    /// The last logged reason why a namespace waits.
+    complained: Option<String>,
     /// Whether the configured zone and weight were compared with those in the mesh.
     compared: bool,
     /// The node started without stored state, so it may be a founder that must apply the table `default`.
@@ -159,7 +158,7 @@ impl ControlPlane {
         Self {
             may_found: is_new,
             may_set_default_reads: is_new
-                && config.default_reads != Reads::default()
+                && config.cluster.default_reads != Reads::default()
                 && config.namespaces.iter().all(|namespace| namespace.name != DEFAULT),
             node,
             effects: Effects::default(),
@@ -210,9 +209,6 @@ impl ControlPlane {
         if let Some(store) = shared.store.as_ref().filter(|_| self.node.has_resynced()) {
             store.on_resynced();
         }
-        if let Some(keyring) = &shared.keyring {
-            keyring.set_may_rewrite(self.node.is_on(Feature::EncryptedStore));
-        }
         let config = shared.config.borrow().clone();
         if !Arc::ptr_eq(&config, &self.config) {
             let added = config.namespaces.iter().filter(|namespace| !self.config.namespaces.contains(namespace));
@@ -230,35 +226,24 @@ impl ControlPlane {
             self.set_default_reads(now);
         }
         let may_found = self.may_found;
-        // The table may have to wait for a feature.
+        // The table may have to wait for a region.
         self.may_found &= !shared.is_ready() || self.namespaces.iter().any(|namespace| namespace.name == DEFAULT);
         if shared.is_ready() && !self.namespaces.is_empty() {
             let view = self.node.view();
-            let lacks_feature = |namespace: &Namespace| {
-                namespace.feature().is_some_and(|feature| !view.is_on(feature))
-                    || namespace.reads() != Reads::Quorum && !view.all_know(Feature::NamespaceSettings)
-            };
             let unknown_region = |namespace: &Namespace| {
-                namespace.regions().into_iter().find(|name| view.regions.get(RegionId::of(name)).is_none())
+                namespace.regions.iter().find(|name| view.regions.get(RegionId::of(name)).is_none()).cloned()
             };
-            let waits = |namespace: &Namespace| lacks_feature(namespace) || unknown_region(namespace).is_some();
+            let waits = |namespace: &Namespace| unknown_region(namespace).is_some();
             let (waiting, ready) = std::mem::take(&mut self.namespaces).into_iter().partition::<Vec<_>, _>(waits);
             if let Some(first) = waiting.first()
-                && let region = unknown_region(first).filter(|_| !lacks_feature(first))
+                && let Some(region) = unknown_region(first)
                 && self.complained.replace(region.clone()).as_ref() != Some(&region)
             {
-                let name = &first.name;
-                match region {
-                    Some(region) => tracing::warn!(
-                        name,
-                        region,
-                        "a namespace of the configuration waits for a region: add a [[region]] table, or run `meshwork region add`"
-                    ),
-                    None => tracing::warn!(
-                        name,
-                        "a namespace of the configuration waits for a feature: run `meshwork upgrade finalize`, and it is created"
-                    ),
-                }
+                tracing::warn!(
+                    name = first.name,
+                    region,
+                    "a namespace of the configuration waits for a region: add a [[region]] table, or run `meshwork region add`"
+                );
             }
             self.namespaces = waiting;
             for namespace in ready {
@@ -279,14 +264,14 @@ impl ControlPlane {
         }
     }
 
-    /// Applies `cluster.default_reads`, if this node has founded the mesh. All members must keep the setting.
+    /// Applies `cluster.default_reads`, if this node has founded the mesh.
     fn set_default_reads(&mut self, now: Now) {
         self.may_set_default_reads &= self.node.is_founder();
         let view = self.node.view();
-        if self.may_set_default_reads && view.all_know(Feature::NamespaceSettings) {
+        if self.may_set_default_reads {
             self.may_set_default_reads = false;
             let Some(default) = view.namespaces.get(NamespaceId::of(DEFAULT)) else { return };
-            let table = default.clone().with_reads(self.config.default_reads);
+            let table = Namespace { reads: self.config.cluster.default_reads, ..default.clone() };
             let change = configure_default(default, table, self.may_configure_default(&view));
             if matches!(change, ClientControl::NamespaceChange { .. }) {
                 self.request(now, change);
@@ -362,11 +347,11 @@ impl Worker {
         self.on_control(now, NodeInput::Peer { from, message });
     }
 
-    pub(crate) fn on_client_control(&mut self, now: Now, caller: Caller, admin: bool, request: AnyRequest) {
-        let request = match request {
-            AnyRequest::Client(request) => request,
-            AnyRequest::Settings(request) => return self.on_settings_request(now, caller, admin, request),
-        };
+    pub(crate) fn on_client_control(&mut self, now: Now, caller: Caller, admin: bool, request: ClientControl) {
+        if let ClientControl::SettingsRead | ClientControl::SettingsChange(_) | ClientControl::FirstUse { .. } = request
+        {
+            return self.on_settings_request(now, caller, admin, request);
+        }
         if let ClientControl::Watch(watch) = request {
             // A refusal would end the watch. `NotReady` makes the client retry.
             if self.access.is_starting() {
@@ -499,18 +484,7 @@ impl Worker {
                 ControlReply::Refused { reason, .. } => {
                     tracing::warn!(%reason, "a namespace of the configuration was not applied: if the mesh has it with other settings, update [[namespace]] in this file");
                 }
-                ControlReply::Created(false)
-                | ControlReply::Routing(_)
-                | ControlReply::Status(_)
-                | ControlReply::Owners(_)
-                | ControlReply::Plan(_)
-                | ControlReply::Changed(_)
-                | ControlReply::Namespaces(_)
-                | ControlReply::Emptied(_)
-                | ControlReply::Traffic(_)
-                | ControlReply::Changes(_)
-                | ControlReply::Regions(_)
-                | ControlReply::Holds(_) => {}
+                _ => {}
             },
             Effect::Reply(caller, mut reply) => {
                 match &mut reply {
@@ -614,12 +588,12 @@ pub(crate) async fn run_stored(worker_ref: crate::worker::WorkerRef) {
 }
 
 /// Whether `default` has the settings of its founder. A Redis client's keyspace events do not count as a change.
-fn is_default_as_founded(table: &NamespaceTable, value_max: u32, eviction: &str) -> bool {
+fn is_default_as_founded(table: &NamespaceTable, value_max: u32, eviction: Eviction) -> bool {
     let id = NamespaceId::of(DEFAULT);
     let has_only_events = |default: &Namespace| {
         let built_in = NamespaceTable::with_default(default.n).get(id).cloned();
-        let founded = built_in.and_then(|it| Namespace { value_max, ..it }.with_eviction_name(eviction).ok());
-        founded == Some(default.clone().with_keyspace_events(""))
+        let keyspace_events = default.keyspace_events.clone();
+        built_in.is_some_and(|it| Namespace { value_max, eviction, keyspace_events, ..it } == *default)
     };
     table.is_as_founded(id) || table.get(id).is_some_and(has_only_events)
 }
@@ -632,7 +606,7 @@ fn configure_default(default: &Namespace, table: Namespace, is_as_founded: bool)
             "n and ack of the namespace \"default\" are fixed: set resp.durable, or name another namespace in resp.databases"
         );
     }
-    let mut after = Box::new(table.with_keyspace_events(default.keyspace_events()));
+    let mut after = Box::new(Namespace { keyspace_events: default.keyspace_events.clone(), ..table });
     (after.n, after.ack) = (default.n, default.ack);
     if is_as_founded {
         ClientControl::NamespaceChange { before: Box::new(default.clone()), after }
@@ -648,14 +622,14 @@ mod tests {
 
     #[test]
     fn only_a_change_of_keyspace_events_leaves_default_as_it_was_founded() {
-        let founded = Namespace::new(DEFAULT).with_eviction_name("volatile").unwrap();
+        let founded = Namespace { eviction: Eviction::Volatile, ..Namespace::new(DEFAULT) };
         let is_as_founded = |after: Namespace| {
             let mut table = NamespaceTable::with_default(3);
             table.change(&Namespace::new(DEFAULT), after, 3, Version { hlc: Hlc(9), ..Version::ZERO }).unwrap();
-            is_default_as_founded(&table, founded.value_max, "volatile")
+            is_default_as_founded(&table, founded.value_max, Eviction::Volatile)
         };
-        assert!(is_as_founded(founded.clone().with_keyspace_events("KEA")));
+        assert!(is_as_founded(Namespace { keyspace_events: "KEA".to_owned(), ..founded.clone() }));
         assert!(!is_as_founded(Namespace { value_max: 3_000, ..founded.clone() }));
-        assert!(!is_as_founded(founded.clone().with_eviction_name("none").unwrap()));
+        assert!(!is_as_founded(Namespace { eviction: Eviction::None, ..founded.clone() }));
     }
 }

@@ -13,7 +13,10 @@ use crate::worker::links::{LinkId, LinkKind};
 use crate::worker::{
     NEWER_PROCESS, STOP_CODE, VIOLATION_CODE, Worker, WorkerRef, read, read_gossip, spawn, spawn_guarded, watch,
 };
-use meshwork_core::{features::Feature, wire::batch::BatchWriter};
+use meshwork_core::{
+    features::{BASELINE_STEP, FeatureNames},
+    wire::batch::BatchWriter,
+};
 use meshwork_core::{
     input::{PeerShard, ShardInput},
     limits::VALUE_BYTES_MAX,
@@ -157,7 +160,7 @@ impl Worker {
                 return Err(reason);
             }
         };
-        if let Err(reason) = self.verify_node(&welcome.node, &established) {
+        if let Err(reason) = self.verify_node(now, &welcome.node, &established) {
             established.link.close(VIOLATION_CODE, &reason);
             return Err(reason);
         }
@@ -165,7 +168,7 @@ impl Worker {
     }
 
     /// Checks a node's `Hello` against its certificate and against the features that the mesh uses.
-    fn verify_node(&self, hello: &NodeHello, established: &Established) -> Result<(), String> {
+    fn verify_node(&mut self, now: Now, hello: &NodeHello, established: &Established) -> Result<(), String> {
         let certificate = established.link.peer();
         if certificate.role != Role::Node || !certificate.covers(&hello.name) {
             return Err(format!(
@@ -176,7 +179,12 @@ impl Worker {
         if hello.shards == 0 || hello.shards > meshwork_core::limits::SHARDS_MAX {
             return Err(format!("it says it has {} shards", hello.shards));
         }
-        let on = self.shared().status().upgrade.clone().unwrap_or_default().on;
+        if !hello.features.known().has_baseline() {
+            // The control plane decides whether this process must stop.
+            self.on_peer_hello(now, hello.clone(), now.wall);
+            return Err(format!("node {} runs a version before 0.1.4: {BASELINE_STEP}", hello.name));
+        }
+        let on = FeatureNames::from(self.shard.features_on());
         if let Some(feature) = on.iter().find(|name| !hello.features.contains(name)) {
             return Err(format!(
                 "node {} runs a version that does not know {feature}, which this mesh uses: start it with the version of the others",
@@ -197,7 +205,6 @@ impl Worker {
         wall: Wall,
     ) -> Result<(LinkId, PeerShard), String> {
         let (me, node, incarnation) = (self.shared().own_hello(), hello.node, hello.incarnation);
-        let knows_batches = hello.features.known().has(Feature::Batches);
         self.on_peer_hello(now, hello, wall);
         if node == me.node {
             established.link.close(STOP_CODE, ITSELF);
@@ -224,7 +231,7 @@ impl Worker {
         let gossips = self.control.is_some();
         let name = self.enter(worker_ref, established, LinkKind::Node { peer, incarnation }, gossips);
         if let Some(entry) = self.out.links.get(name) {
-            entry.batch = knows_batches.then(BatchWriter::default);
+            entry.batch = Some(BatchWriter::default());
         }
         if let Some(waiting) = self.out.dials.on_dialled(peer) {
             self.send_waiting(name, &waiting);
@@ -236,7 +243,7 @@ impl Worker {
 
     /// Registers a link and starts its tasks.
     fn enter(&mut self, worker_ref: &WorkerRef, established: Established, kind: LinkKind, gossips: bool) -> LinkId {
-        let Established { link, hello: _, small, bulk } = established;
+        let Established { link, small, bulk, .. } = established;
         let name = self.out.links.insert(link.clone(), kind);
         if let Some(entry) = self.out.links.get(name) {
             self.out.budget.fit(entry);
@@ -290,7 +297,7 @@ impl Worker {
             return refuse(established, reason);
         }
         if let Some(node) = &hello.node
-            && let Err(reason) = self.verify_node(node, &established)
+            && let Err(reason) = self.verify_node(now, node, &established)
         {
             return refuse(established, reason);
         }
@@ -389,12 +396,7 @@ async fn greet(worker_ref: WorkerRef, incoming: Incoming) {
                         tracing::debug!(%address, %error, "a link was given up before it was made");
                     }
                     LinkError::Busy => worker.log_refusal(now, address, CLIENTS_FULL),
-                    LinkError::Dial { .. }
-                    | LinkError::Refused(_)
-                    | LinkError::RefusedByPeer(_)
-                    | LinkError::Transport(_)
-                    | LinkError::Frame(_)
-                    | LinkError::Opening(_) => worker.log_refusal(now, address, &error.to_string()),
+                    _ => worker.log_refusal(now, address, &error.to_string()),
                 }
                 worker.finish(now, &worker_ref);
                 return;

@@ -24,7 +24,7 @@ use meshwork_core::{
     wire::{
         batch::BatchReader,
         client::{Op, Reply, Request, Status},
-        control::{self, AnyRequest, InquiryRequest, PeerControl},
+        control::{self, ClientControl, InquiryRequest, PeerControl},
         frame::{DecodeError, Decoder, FrameType, encode_unsupported},
         local,
         peer::PeerMessage,
@@ -172,7 +172,7 @@ impl Worker {
                     }
                     return Ok(());
                 }
-                match control::decode::<AnyRequest>(id, &mut decoder) {
+                match control::decode::<ClientControl>(id, &mut decoder) {
                     Ok(request) => {
                         self.on_client_control(now, Caller { link: name.0, id }, admin, request);
                         Ok(())

@@ -97,7 +97,7 @@ pub(crate) struct LinkEntry {
     pub(crate) touched: bool,
     pub(crate) pace: LinkPace,
     pub(crate) reply_share: ReplyShare,
-    /// Messages that are not in the link's queue yet; `None` if the other side knows no batches.
+    /// Messages that are not in the link's queue yet; `None` for a client that sends no batches.
     pub(crate) batch: Option<BatchWriter>,
     /// Bytes that it may still queue. The first write of each batch recomputes this.
     pub(crate) queue_allowance: usize,

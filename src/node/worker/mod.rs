@@ -14,7 +14,6 @@
 //! - Notifications: `watch` (changed keys), `pubsub` (channels).
 //! - Questions for the program that runs the node: `inbound::inquiries`.
 //! - Node-wide tasks, run by shard 0: `control_plane`, `discovery`, `cert_reload`.
-//! - Warnings for the operator: `old_clients`.
 //! - The graceful stop: `shutdown`.
 
 mod acl;
@@ -28,7 +27,6 @@ pub(crate) mod handshake;
 pub(crate) mod inbound;
 pub(crate) mod link_memory;
 pub(crate) mod links;
-mod old_clients;
 pub(crate) mod outbox;
 mod ports;
 mod predictions;
@@ -50,7 +48,6 @@ use crate::shared::shard_lock::ShardGuard;
 use crate::telemetry::log::LogRateLimiter;
 use crate::worker::control_plane::ControlPlane;
 use crate::worker::links::{LinkId, LinkKind, LocalCaller};
-use crate::worker::old_clients::OldClients;
 use crate::worker::outbox::{Outbox, RETRY_AFTER_MS};
 use crate::worker::resident::ResidentWatch;
 use crate::worker::turn::Flushers;
@@ -64,7 +61,7 @@ use meshwork_core::shard::Shard;
 use meshwork_core::time::{Mono, Now};
 use meshwork_core::view::View;
 use meshwork_core::wire::client::{Reply, Status};
-use meshwork_core::wire::control::{self, AnyRequest, PeerControl};
+use meshwork_core::wire::control::{self, ClientControl, PeerControl};
 use meshwork_core::wire::frame::Decoder;
 use meshwork_transport::{Endpoint, FrameReader, Link, LinkError, Role};
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
@@ -130,7 +127,6 @@ pub(crate) struct Worker {
     ticked: Mono,
     /// The hits of local callers that the shard's statistics already include.
     hits_counted: u64,
-    old_clients: OldClients,
     resident: Option<ResidentWatch>,
     rearm: Rc<Notify>,
     flushers: Flushers,
@@ -181,7 +177,6 @@ impl Worker {
             armed: Mono(u64::MAX),
             ticked: Mono::default(),
             hits_counted: 0,
-            old_clients: OldClients::default(),
             resident: ResidentWatch::new(number, memory),
             rearm: Rc::new(Notify::new()),
             flushers: Flushers::default(),
@@ -266,12 +261,11 @@ impl Worker {
                 allocator::tick()
             }
             self.shard.hold_for_links(links);
-            let transfer_rate = self.out.shared.config.borrow().transfer_rate;
+            let transfer_rate = self.out.shared.config.borrow().node.transfer_rate;
             self.shard.set_transfer_rate(transfer_rate);
             let hits = self.out.shared.local_hits[usize::from(self.out.shard)].hits().map(|(_, hits)| hits).sum();
             self.shard.count_hits(hits - std::mem::replace(&mut self.hits_counted, hits));
             let mut stats = self.shard.stats();
-            self.old_clients.report(now.mono, &mut stats);
             if let Some((tier, of_core)) = self.out.shared.tier.as_ref().zip(self.shard.tier_stats()) {
                 tier.report(self.out.shard, of_core, &mut stats);
             }
@@ -359,7 +353,7 @@ impl Worker {
             }
             WorkerMessage::ClientControl { link, admin, frame } => {
                 let Ok((_, id, mut decoder)) = Decoder::start(&frame) else { return };
-                match control::decode::<AnyRequest>(id, &mut decoder) {
+                match control::decode::<ClientControl>(id, &mut decoder) {
                     Ok(request) => self.on_client_control(now, Caller { link, id }, admin, request),
                     Err(_) => self.out.answer(link, |buffer| {
                         meshwork_core::wire::frame::encode_unsupported(buffer, id);

@@ -5,7 +5,7 @@
 
 use crate::worker::Worker;
 use bytes::{Bytes, BytesMut};
-use meshwork_core::{features::Feature, id::NodeId, input::PeerShard};
+use meshwork_core::{id::NodeId, input::PeerShard};
 /// Bytes of a link's queue that pub/sub messages leave free for replication.
 const RESERVE: usize = 1 << 20;
 
@@ -14,7 +14,7 @@ impl Worker {
     /// messages keep their order.
     pub(crate) fn send_published(&mut self, only: Option<NodeId>, frame: &Bytes) {
         let Some(view) = self.control.as_ref().map(|control| control.view()) else { return };
-        let others = view.members.iter().filter(|it| it.up && it.node != view.me && it.knows(Feature::Channels));
+        let others = view.members.iter().filter(|it| it.up && it.node != view.me);
         // A joining node is in no layout yet. The sender names it because it has had a message from it.
         let joining = only.filter(|node| view.members.iter().all(|it| it.node != *node));
         let joining = joining.filter(|node| self.out.links.reaches(*node));

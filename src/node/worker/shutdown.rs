@@ -39,9 +39,6 @@ const STORE_WITHIN: Duration = Duration::from_secs(3);
 const STOPPING: &str = "this node is stopping";
 /// How long the node keeps forwarding requests after it has announced its stop, so that the announcement can spread.
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(250);
-/// How long a node refuses requests before it closes its links. Clients of older versions ignore the notices, and only
-/// a refusal sends them to other nodes.
-const REFUSE_FOR: Duration = Duration::from_millis(100);
 /// How often a draining worker checks for requests in flight.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
@@ -78,11 +75,8 @@ pub(crate) async fn run(worker_ref: WorkerRef, drain: Duration) -> Instant {
     }
     let until = tokio::time::Instant::now() + drain;
     worker_ref.borrow_mut().out.regions.close_incoming(STOPPING);
-    let has_live_peer = resign(&worker_ref, until).await;
+    resign(&worker_ref, until).await;
     worker_ref.borrow_mut().stopping = true;
-    if has_live_peer {
-        tokio::time::sleep_until(until.min(tokio::time::Instant::now() + REFUSE_FOR)).await;
-    }
     let mut is_drained = false;
     // Two waits follow: for this thread's requests, then for those of the other threads.
     while tokio::time::Instant::now() < until && !shared.has_panicked() {
@@ -196,11 +190,11 @@ async fn finish(link: Link, until: tokio::time::Instant) {
     }
 }
 
-/// Hands coordination over to other nodes, and returns whether there are any.
+/// Hands coordination over to other nodes.
 ///
 /// The announcement waits until this node has completed its own requests. Otherwise two nodes could decide on one key
 /// at the same time, and neither would see the other's write.
-async fn resign(worker_ref: &WorkerRef, until: tokio::time::Instant) -> bool {
+async fn resign(worker_ref: &WorkerRef, until: tokio::time::Instant) {
     let on_shard = |work: &mut dyn FnMut(&mut meshwork_core::shard::Shard) -> bool| {
         let worker = &mut *worker_ref.borrow_mut();
         worker.shard.take();
@@ -215,8 +209,7 @@ async fn resign(worker_ref: &WorkerRef, until: tokio::time::Instant) -> bool {
     let shared = worker_ref.borrow().shared().clone();
     if !has_live_peer {
         // Other shards may know peers that this one has not met. They wait for this shard.
-        shared.resigned();
-        return false;
+        return shared.resigned();
     }
     let mut is_counted = false;
     while tokio::time::Instant::now() < until && !shared.has_panicked() && !shared.all_resigned() {
@@ -236,7 +229,6 @@ async fn resign(worker_ref: &WorkerRef, until: tokio::time::Instant) -> bool {
         worker.finish(now, worker_ref);
     }
     tokio::time::sleep_until(until.min(tokio::time::Instant::now() + ANNOUNCE_WITHIN)).await;
-    true
 }
 
 /// Whether the replies to all requests of a link are in its queue.

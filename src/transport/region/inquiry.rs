@@ -1,6 +1,6 @@
 //! A link to another mesh that carries one question and its answer, both opaque.
 //!
-//! The question is a field of the dialer's first frame, which an older node ignores. The answer comes on `bulk`.
+//! The question is a field of the dialer's first frame. The answer comes on `bulk`.
 
 use crate::{Established, Link, LinkError};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,6 @@
 mod authority;
 mod driver;
 #[cfg(feature = "web")]
-mod old_names;
 mod regions;
 mod reset;
 

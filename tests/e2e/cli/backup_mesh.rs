@@ -2,7 +2,6 @@
 
 use crate::support::{
     mesh::{Mesh, Plan},
-    regions::finalize,
     resp::{Client, port},
     wait::wait_until,
 };
@@ -17,7 +16,6 @@ fn planned(sets: &[&'static str]) -> Mesh {
 fn started(mut mesh: Mesh) -> Mesh {
     mesh.launch(0);
     mesh.settle();
-    finalize(&mesh);
     mesh
 }
 

@@ -12,8 +12,6 @@ fn the_table_default_applies_to_a_new_mesh_only_and_takes_units() {
     let mut mesh = Mesh::start(Plan { kept: true, tables, ..Plan::default() });
     let has =
         |mesh: &Mesh, number: &str| mesh.admin(&["namespace", "list", "--output", "json"]).done().out.contains(number);
-    // The table waits for the feature that `memory_max` needs.
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     wait_until("the settings of the table", || has(&mesh, "5400000") && has(&mesh, "2000000"));
     mesh.nodes[0].says(&["value_max = 2MB is read as 2000000 bytes", "use MiB"]);
 

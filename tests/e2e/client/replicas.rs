@@ -46,7 +46,6 @@ fn replicas_edited_before_the_mesh_starts_agree_and_survive_the_loss_of_a_node()
         let error = soon("an error", open("nowhere").synced()).await.unwrap_err();
         assert_eq!(*error.kind(), ErrorKind::NoSuchNamespace, "{error}");
 
-        wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
         let create = ["namespace", "create", "guarded", "--readers", "app", "--writers", "other"];
         wait_until("the namespace", || mesh.admin(&create).code() == 0);
         let guarded = open("guarded");

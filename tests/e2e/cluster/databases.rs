@@ -59,7 +59,6 @@ fn databases_exist_at_first_use_and_last_as_long_as_database_0() {
     (1..5).for_each(|node| mesh.launch(node));
     mesh.settle();
     assert_eq!(early.ask("SET early 7"), "+OK");
-    admin(&mesh, "upgrade finalize").done();
     admin(&mesh, "namespace set db0 --readers app --writers app").done();
 
     std::thread::scope(|scope| {
@@ -130,7 +129,6 @@ fn the_namespaces_of_a_new_mesh_take_the_values_that_its_memory_allows() {
 fn one_command_maps_a_database_for_all_nodes_also_for_one_that_was_down() {
     let sets = vec![REDIS, r#"resp.databases=["default","configured"]"#];
     let mut mesh = Mesh::start(Plan { nodes: 4, kept: true, sets, ..Plan::default() });
-    admin(&mesh, "upgrade finalize").done();
     admin(&mesh, "database set 2 sessions").ended(1).says(&["sessions"]);
     admin(&mesh, "namespace create sessions").done();
     admin(&mesh, "set -n sessions ada in").done();

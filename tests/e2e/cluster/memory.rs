@@ -180,7 +180,7 @@ pub(super) fn request(id: u64, op: Op<'_>) -> Request<'_> {
         key: b"large",
         op,
         vote: None,
-        options: Default::default(),
+        options: crate::support::raw::options(),
     }
 }
 

@@ -104,7 +104,6 @@ fn the_predicted_hit_ratio_is_close_to_a_run_with_twice_the_memory() {
     assert!((metric(&mesh, of_default) - twice).abs() < 0.01);
     assert_eq!(metric(&mesh, "meshwork_nodes_wanted"), 1.0);
 
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     mesh.admin(&["namespace", "set", "default", "--hit-target", "0.9"]).ended(2).says(&["percentage", "such as 95"]);
     mesh.admin(&["namespace", "set", "default", "--hit-target", &format!("{:.0}", twice * 100.0 - 2.0)]).done();
     let wanted = predictions(&mesh, "more nodes", |it| it["nodes_wanted"]["reason"] == "hit_target");

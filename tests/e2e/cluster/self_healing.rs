@@ -17,7 +17,6 @@ const REDIS: &str = "resp.listen=127.0.0.1:0";
 fn start(plan: Plan) -> Mesh {
     let mesh = Mesh::start(Plan { tables: if plan.kept { ON_DISK } else { IN_MEMORY }, ..plan });
     mesh.relay.iter().for_each(|relay| relay.pass_clients());
-    wait_until("the features", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     wait_until("the namespace", || mesh.cli(&["namespace", "list"]).out.contains("kept"));
     wait_until_healed(&mesh);
     mesh

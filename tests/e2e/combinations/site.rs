@@ -12,7 +12,7 @@ use crate::support::{
     process::BINARY,
     relay::Relay,
     resp::Client,
-    wait::{LIMIT, run, wait_for, wait_until},
+    wait::{LIMIT, run, wait_for},
 };
 use meshwork_admin::monitor::explain::explain;
 use meshwork_client::{Profile, ReplicaCopy, Tls};
@@ -76,10 +76,6 @@ impl Site {
         };
         let all = Vec::from_iter(0..nodes);
         site.start_nodes(&all);
-        wait_until("all features to be on", || {
-            let is_on = |node: usize| site.mesh.nodes[node].status().is_ok_and(|it| it["upgrade"]["off"][0].is_null());
-            site.mesh.admin(&["upgrade", "finalize"]).code() == 0 && (0..nodes).all(is_on)
-        });
         site.await_clients(&all);
         site.cluster_client.read_slots();
         site

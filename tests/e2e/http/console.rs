@@ -500,7 +500,6 @@ fn a_form_keeps_what_was_not_edited_and_what_another_operator_has_changed() {
         browser.run(&click("Cancel"));
         browser.until("no dialog", "!document.querySelector('dialog')");
     };
-    mesh.admin(&["upgrade", "finalize"]).done();
     change("PUT", "/v1/ns/cart", r#"{"readers": ["shop,eu"]}"#);
     browser.open(&format!("http://{at}/#/namespaces"));
     let (row, path) = ("document.querySelector('[data-of=cart]')", "/v1/ns/cart");

@@ -84,7 +84,6 @@ fn http3_answers_as_https_does() {
     let head = https::head_https(at, "/readyz").unwrap().to_ascii_lowercase();
     assert!(head.contains(&format!("alt-svc: h3=\":{}\"", at.port())), "{head}");
 
-    crate::support::regions::finalize(&mesh);
     assert_eq!(ask(at, "GET", key, None, Some(&mesh.client)).0, 200);
     mesh.admin(&["cert", "revoke", "pki/client.pem"]).done();
     let (status, refused) = ask(at, "GET", key, None, Some(&mesh.client));

@@ -8,7 +8,7 @@
 use crate::support::{
     mesh::{Mesh, Plan},
     resp::{Client, is_refused, port, words_of},
-    wait::{LIMIT, wait_for, wait_until},
+    wait::{LIMIT, wait_for},
 };
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -33,7 +33,6 @@ impl Cluster {
     pub(super) fn start(mut plan: Plan) -> Self {
         plan.sets.push("resp.listen=127.0.0.1:0");
         let mesh = Mesh::start(Plan { tables: NAMESPACES, ..plan }).with_small_values();
-        wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
         for node in &mesh.nodes {
             let mut client = Client::connect(port(node));
             for database in 0..DATABASES {

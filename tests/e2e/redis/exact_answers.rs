@@ -180,7 +180,6 @@ fn waitaof_counts_only_copies_that_are_synced() {
 fn times_counters_and_options_are_those_of_redis() {
     let tables = "[[namespace]]\nname = \"db1\"\nn = 1\nr = 1\nw = 1\n";
     let mesh = Mesh::start(Plan { sets: vec!["resp.listen=127.0.0.1:0"], tables, ..Plan::default() });
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let (mut client, mut other) = (connect(&mesh, 0), connect(&mesh, 1));
     wait_until("the node to serve", || client.ask("SADD probe a").starts_with(':'));
     expiries_are_exact(&mut client);

@@ -11,7 +11,7 @@ use crate::support::{
     mesh::{Mesh, Plan, tcp_port},
     netns::Network,
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
-    wait::{LIMIT, wait_for, wait_until},
+    wait::{LIMIT, wait_for},
 };
 use std::{
     io::Write,
@@ -41,7 +41,6 @@ impl Cluster {
         let mut cluster = Self { mesh, network, endpoints: Vec::new(), histories: Vec::new() };
         (0..nodes).for_each(|node| cluster.launch(node));
         cluster.mesh.settle();
-        wait_until("all features to be on", || cluster.mesh.admin(&["upgrade", "finalize"]).code() == 0);
         cluster.wait_until_in_sync();
         cluster.endpoints.iter().for_each(Endpoint::wait_until_serving);
         cluster

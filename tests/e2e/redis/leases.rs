@@ -27,7 +27,7 @@ pub(crate) fn stat(mesh: &Mesh, node: usize, name: &str) -> u64 {
 }
 
 /// Writes the next number with one kind of command, and reads it at all `clients`.
-pub(crate) fn write_and_read(clients: &mut [Client], number: &mut usize) {
+fn write_and_read(clients: &mut [Client], number: &mut usize) {
     *number += 1;
     let (write, read) = KINDS[*number % KINDS.len()];
     let (write, writer) = (write.replace(" N", &format!(" {number}")), *number / KINDS.len() % clients.len());
@@ -40,7 +40,7 @@ pub(crate) fn write_and_read(clients: &mut [Client], number: &mut usize) {
 }
 
 /// Writes and reads until leases have served many reads at each node.
-pub(crate) fn until_leased(mesh: &Mesh, clients: &mut [Client], number: &mut usize) {
+fn until_leased(mesh: &Mesh, clients: &mut [Client], number: &mut usize) {
     let before: Vec<_> = (0..clients.len()).map(|node| stat(mesh, node, "leased_reads")).collect();
     wait_until("leased reads at all nodes", || {
         (0..24).for_each(|_| write_and_read(clients, number));

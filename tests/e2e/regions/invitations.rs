@@ -74,7 +74,7 @@ fn two_commands_link_two_meshes_and_every_node_knows_the_invitation_as_used() {
     eu.kill(0);
     accept(&ap, &format!("{} --name europe", file.display())).done();
     crosses(&mut redis(&ap, 0), &mut redis(&eu, 1), "c", "from-ap");
-    assert_eq!(namespace(&eu, "default").regions(), ["ap", "us"]);
+    assert_eq!(namespace(&eu, "default").regions.clone(), ["ap", "us"]);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn accept_keeps_a_namespace_closed_and_durable_or_refuses() {
     operate(&us, "namespace create own --writers shop-us").done();
     accept(&us, &invite(&eu, "us --as eu -n own")).ended(5).says(&["every client in eu could write own"]);
     accept(&us, &invitation).done();
-    let kept = |it: Namespace| (it.eviction_name(), it.ack, it.readers, it.writers);
+    let kept = |it: Namespace| (it.eviction.name(), it.ack, it.readers, it.writers);
     assert_eq!(kept(namespace(&us, "cards")), kept(namespace(&eu, "cards")));
     for mesh in [&eu, &us] {
         assert_eq!(kept(namespace(mesh, "db2")), kept(namespace(&eu, "default")), "a new database is like the first");
@@ -161,7 +161,7 @@ fn accept_can_be_repeated_after_a_lost_answer() {
         let request = Acceptance { region: region("ignored", &us), dry_run: false, question: None };
         endpoint.unwrap().present(eu.nodes[0].address, &decode(&invitation).unwrap(), &request, LIMIT).await.unwrap()
     });
-    assert_eq!(namespace(&eu, "default").regions(), ["us"]);
+    assert_eq!(namespace(&eu, "default").regions.clone(), ["us"]);
     accept(&us, &invitation).done();
     crosses(&mut redis(&eu, 0), &mut redis(&us, 0), "a", "from-eu");
 }

@@ -49,7 +49,10 @@ fn each_fault_of_a_link_is_named_with_its_fix() {
         (stranger("authority", us.seeds()), ["wrong authority", "ca.pem of that mesh"]),
         (Region { cluster: "other".to_owned(), ..region("cluster", &us) }, ["wrong cluster name", "--cluster"]),
         (stranger("itself", eu.seeds()), ["is a node of this mesh", "seeds of the other mesh"]),
-        (Region { seeds: vec![older.to_string()], ..region("old", &old) }, ["older version", "upgrade"]),
+        (
+            Region { seeds: vec![older.to_string()], ..region("old", &old) },
+            ["lacks the features of 0.1.4", "first upgrade"],
+        ),
         (stranger("silent", silent.local_addr().unwrap().to_string()), ["no answer from", "firewalls"]),
         // The resolver rejects an empty label without asking a server.
         (stranger("unresolved", "no..name:7400".to_owned()), ["no..name:7400 does not resolve", "DNS"]),

@@ -58,9 +58,7 @@ fn no_logout_is_undone_and_no_session_in_use_ends() {
     operate(&us, "namespace set default --merge sessions --eviction none").done();
     for (mesh, other) in [(&eu, "us"), (&us, "eu")] {
         for node in &mesh.nodes {
-            wait_for_status(node, other, |link| {
-                link.namespaces.iter().all(|it| it.differing_settings.is_none() && !it.lacks_merge_rules_there)
-            });
+            wait_for_status(node, other, |link| link.namespaces.iter().all(|it| it.differing_settings.is_none()));
         }
     }
     let (mut in_eu, mut in_us) = (redis(&eu, 0), [0, 1, 2, 3].map(|node| redis(&us, node)));

@@ -4,7 +4,8 @@ use crate::support::{
     mesh::{Mesh, Plan},
     regions::{self, crosses, expect, plan, redis, status, until_printed, wait_for_status},
     relay::flow_of,
-    releases::V0_1_3,
+    releases::V0_1_4,
+    wait::wait_until,
     wait::{LIMIT, run_steps, wait_for},
 };
 use meshwork_core::region::Region;
@@ -91,9 +92,10 @@ fn a_short_value_passes_a_long_one() {
 }
 
 #[test]
-fn long_values_cross_to_and_from_a_region_without_fragments() {
-    let Some(binary) = V0_1_3.binary("long values and a region of 0.1.3") else { return };
+fn long_values_cross_to_and_from_a_region_of_the_last_release() {
+    let Some(binary) = V0_1_4.binary("long values and a region of 0.1.4") else { return };
     let [eu, us] = regions::start([plan(1, 1), Plan { binary, ..plan(1, 1) }]);
+    wait_until("the features of 0.1.4", || us.admin(&["upgrade", "finalize"]).code() == 0);
     regions::link_all(&[("eu", &eu), ("us", &us)], "default");
     for (from, to, letter) in [(&eu, &us, "e"), (&us, &eu, "u")] {
         let (mut writer, mut reader) = (redis(from, 0), redis(to, 0));

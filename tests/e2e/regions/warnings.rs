@@ -1,9 +1,8 @@
-//! `check` and `region status` report unequal settings, the basic merge rules, and a region that is catching up.
+//! `check` and `region status` report unequal settings, and a region that is catching up.
 
 use crate::support::{
     mesh::{Mesh, Plan},
-    regions::{self, db1, expect, operate, plan, redis, until_printed},
-    releases::V0_1_2,
+    regions::{self, db1, expect, operate, plan, until_printed},
     wait::wait_until,
 };
 
@@ -29,18 +28,6 @@ fn both_regions_name_the_settings_that_differ() {
     operate(&eu, "namespace set db1 --value-max 1KiB --eviction none --ttl-max 1m --ttl-default 2s").done();
     until_printed(&eu, "check", &["OK"]).done();
     until_printed(&us, "check", &["OK"]).done();
-}
-
-#[test]
-fn a_region_of_the_last_release_causes_only_the_warning_about_merge_rules() {
-    let Some(binary) = V0_1_2.binary("the warning about merge rules") else { return };
-    let [eu, us] = regions::start([plan(1, 1), Plan { binary, ..plan(1, 1) }]);
-    regions::link_all(&[("eu", &eu), ("us", &us)], "default");
-    regions::crosses(&mut redis(&eu, 0), &mut redis(&us, 0), "west", "1");
-    regions::crosses(&mut redis(&us, 0), &mut redis(&eu, 0), "east", "2");
-    until_printed(&eu, "region status", &["in sync"]);
-    let report = until_printed(&eu, "check", &["merge-rules is off in us", "`meshwork upgrade finalize` in us"]);
-    assert!(!report.out.contains("differ") && !report.out.contains("catching up"), "{report:?}");
 }
 
 #[test]

@@ -56,7 +56,6 @@ fn a_node_without_a_disk_refuses_rights_that_a_restart_would_widen() {
     let tables = "[[namespace]]\nname = \"cards\"\nreaders = [\"shop\", \"audit\"]\n";
     let mesh = Mesh::start(Plan { nodes: 1, tables, ..Plan::default() });
     let set = |line: &str| mesh.admin(&Vec::from_iter(["namespace", "set"].into_iter().chain(line.split(' '))));
-    mesh.admin(&["upgrade", "finalize"]).done();
     wait_until("the table to apply", || mesh.cli(&["namespace", "show", "cards"]).code() == 0);
     for line in ["default --readers app", "default --writers app", "cards --readers shop", "cards --writers shop"] {
         set(line).ended(5).says(&["a restart of all nodes would open", "node.data_dir", "[[namespace]]"]);

@@ -38,7 +38,6 @@ impl Guarded {
         guarded.write_tokens(&guarded.lines_without("").join("\n"));
         (0..guarded.mesh.nodes.len()).for_each(|node| guarded.launch(node));
         guarded.mesh.settle();
-        guarded.admin(&["upgrade", "finalize"]);
         guarded.admin(&["namespace", "create", "db1"]);
         guarded
     }

@@ -45,8 +45,18 @@ fn beside_a_bystander<T>(what: &str, done: impl AsyncFnOnce(&Mesh, &mut Bystande
 fn request(id: u64, deadline_ms: u32, key: &[u8], op: Op<'_>) -> BytesMut {
     let (consistency, namespace) = (Consistency::default(), NamespaceId::of("default"));
     let mut frame = BytesMut::new();
-    Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options: Default::default() }
-        .encode(&mut frame);
+    Request {
+        id,
+        deadline_ms,
+        sent: 0,
+        consistency,
+        namespace,
+        key,
+        op,
+        vote: None,
+        options: crate::support::raw::options(),
+    }
+    .encode(&mut frame);
     frame
 }
 

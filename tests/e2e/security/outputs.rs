@@ -113,7 +113,6 @@ fn secrets_reach_no_output_and_destructive_commands_are_audited() {
 fn users_text_stays_text_and_files_are_private() {
     let mut mesh = Mesh::start(Plan { nodes: 1, kept: true, sets: vec!["log.format=text"], ..Plan::default() });
     let command = |words: &[&str]| mesh.command(&mesh.seeds(), &mesh.admin, words);
-    wait_until("all features", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let reader = HOSTILE.replace('\n', "");
     assert_is_text("create", &mesh.admin(&["namespace", "create", HOSTILE, "--readers", &reader]).done().err);
     let mut watch = Process::start("watch", command(&["watch", "--limit", "1"]), mesh.home().join("watch.log"));

@@ -39,7 +39,6 @@ fn start_named(nodes: usize, mut sets: Vec<&'static str>) -> (Mesh, Vec<CertFile
     let files = Vec::from_iter((0..nodes).map(|node| issue(&mesh, "node", &format!("node-{node}"), "own")));
     (0..nodes).for_each(|node| launch_with(&mut mesh, node, &files[node]));
     mesh.settle();
-    regions::finalize(&mesh);
     until_printed(&mesh, "cert list", &Vec::from_iter(mesh.nodes.iter().map(|node| node.name.as_str())));
     (mesh, files)
 }
@@ -137,7 +136,6 @@ fn every_port_refuses_a_revoked_client_and_closes_its_connections() {
     mesh.kill(0);
     std::fs::remove_dir_all(mesh.home().join("data-node-0")).unwrap();
     mesh.revive(0);
-    regions::finalize(&mesh);
     assert_eq!(accepted(&mesh), [true; 3]);
     operate(&mesh, "restore all.backup").done();
     assert_eq!(accepted(&mesh), [false, false, true]);

@@ -15,7 +15,6 @@ fn start(nodes: usize, kept: bool) -> (Mesh, String) {
     let password = mesh.add_token("default", "data");
     (0..nodes).for_each(|node| mesh.launch(node));
     mesh.settle();
-    mesh.admin(&["upgrade", "finalize"]).done();
     (mesh, password)
 }
 

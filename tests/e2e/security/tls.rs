@@ -219,8 +219,7 @@ fn a_namespace_may_name_who_reads_and_who_writes_it() {
     };
 
     let limit = ["namespace", "set", "default", "--writers", "shop,stock"];
-    mesh.admin(&["upgrade", "finalize"]).done();
-    // The command may ask a node that has not heard of the upgrade's end.
+    // A node may not know the mesh's time yet.
     let limited = wait_for(LIMIT, "the limit to be taken", || {
         let ran = mesh.admin(&limit);
         if ran.code() == 0 { Ok(ran) } else { Err(ran.err) }

@@ -13,6 +13,7 @@ use meshwork_core::{
     id::{ClusterId, NamespaceId},
     time::Wall,
     wire::{
+        RequestOptions,
         client::{Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status},
         control::{self, ClientControl, ControlReply},
         frame::{Decoder, FrameType},
@@ -112,6 +113,11 @@ pub(crate) fn framed(payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// The options that every supported client sends.
+pub(crate) fn options() -> RequestOptions {
+    RequestOptions { reads_pages: true, ..RequestOptions::default() }
+}
+
 /// The first frame of a client with these papers.
 pub(crate) fn hello(cert_files: &CertFiles) -> Hello {
     let files = TlsFiles::new(&cert_files.ca, &cert_files.cert, &cert_files.key);
@@ -200,7 +206,7 @@ impl RawClient {
         let id = self.next_id();
         let mut payload = BytesMut::new();
         let namespace = NamespaceId::of(namespace);
-        Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options: Default::default() }
+        Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options: options() }
             .encode(&mut payload);
         self.send(&payload).await?;
         let frame = self.frame().await?;

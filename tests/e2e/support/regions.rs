@@ -12,7 +12,7 @@ use super::{
 use meshwork_core::{
     namespace::Namespace,
     region::{LinkState, Region, RegionChange, RegionStatus},
-    wire::control::{ClientControl, ControlReply, LayoutChange},
+    wire::control::{ClientControl, ControlReply},
 };
 
 /// The plan of a mesh with Redis ports.
@@ -20,13 +20,12 @@ pub(crate) fn plan(nodes: usize, shards: u16) -> Plan {
     Plan { nodes, shards, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() }
 }
 
-/// Starts these meshes together, and turns their features on.
+/// Starts these meshes together.
 pub(crate) fn start<const N: usize>(plans: [Plan; N]) -> [Mesh; N] {
     let mut meshes = plans.map(Mesh::planned);
     meshes.iter_mut().for_each(|mesh| (0..mesh.nodes.len()).for_each(|node| mesh.launch(node)));
     for mesh in &mut meshes {
         mesh.settle();
-        finalize(mesh);
     }
     meshes
 }
@@ -95,14 +94,8 @@ pub(crate) fn adding(region: Region) -> ClientControl {
     ClientControl::RegionChange(Box::new(RegionChange::Add { region, accept_old_data: false }))
 }
 
-/// Turns on the features of a new mesh, which would otherwise wait a minute.
-pub(crate) fn finalize(mesh: &Mesh) {
-    wait_for(LIMIT, "the features", || control(mesh, &ClientControl::Change(LayoutChange::Finalize)));
-}
-
 /// Adds a region to `mesh`.
 pub(crate) fn add(mesh: &Mesh, region: Region) {
-    finalize(mesh);
     let message = adding(region);
     wait_for(LIMIT, "the region to be added", || control(mesh, &message));
 }

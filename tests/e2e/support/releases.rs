@@ -14,10 +14,6 @@ pub(crate) struct Release {
     variable: &'static str,
 }
 
-pub(crate) const V0_1_0: Release = Release { version: "0.1.0", variable: "MESHWORK_RELEASE_0_1_0" };
-pub(crate) const V0_1_1: Release = Release { version: "0.1.1", variable: "MESHWORK_RELEASE_0_1_1" };
-pub(crate) const V0_1_2: Release = Release { version: "0.1.2", variable: "MESHWORK_RELEASE_0_1_2" };
-pub(crate) const V0_1_3: Release = Release { version: "0.1.3", variable: "MESHWORK_RELEASE_0_1_3" };
 pub(crate) const V0_1_4: Release = Release { version: "0.1.4", variable: "MESHWORK_RELEASE_0_1_4" };
 
 impl Release {

@@ -100,7 +100,7 @@ impl DuplicateCheck {
         if relinked.is_empty() || self.accepts_old_data || self.until.is_none() {
             return Ok(());
         }
-        let (name, relinked, regions) = (&namespace.name, relinked.join(", "), namespace.regions().join(","));
+        let (name, relinked, regions) = (&namespace.name, relinked.join(", "), namespace.regions.join(","));
         let flags = if self.is_http { " (over HTTP: replace_local=true, accept_old_data=true)" } else { "" };
         Err(Error::Refused {
             what: format!(
@@ -190,7 +190,7 @@ async fn first_damage<Page: Future<Output = Result<SketchPage, Unanswered>>>(
         let begun = Instant::now();
         let compared = async {
             let page = page(from).await?;
-            if !page.sends_values && link.namespace.send() != SendMode::Values {
+            if !page.sends_values && link.namespace.send != SendMode::Values {
                 return Ok((None, None));
             }
             Ok((damage_in(&namespace, page.sketches, link.is_relink).await?, page.next))
@@ -249,7 +249,7 @@ pub(crate) async fn page(mesh: &Mesh, inquirer: &Inquirer, name: &str, from: u64
     let all = namespaces::all(mesh).await.map_err(|error| Unanswered::failed(error.what()))?;
     let is_shared = |settings: &Namespace| match inquirer {
         Inquirer::Administrator => true,
-        Inquirer::Region(region) => settings.regions().contains(region),
+        Inquirer::Region(region) => settings.regions.contains(region),
         Inquirer::Invited(names) => names.contains(&settings.name),
     };
     let settings = all.into_iter().find(|it| it.name == name && is_shared(it)).ok_or(Unanswered::NotAllowed)?;
@@ -269,7 +269,7 @@ pub(crate) async fn page(mesh: &Mesh, inquirer: &Inquirer, name: &str, from: u64
             sketches.push(named);
         }
     }
-    Ok(SketchPage { sketches, next: scan.position(), sends_values: settings.send() == SendMode::Values })
+    Ok(SketchPage { sketches, next: scan.position(), sends_values: settings.send == SendMode::Values })
 }
 
 /// Answers `Question::SketchesOf`: asks the seeds of `region`, and returns the first page that one sends.

@@ -117,8 +117,6 @@ impl Sketch {
         match (Queried { namespace, key, kind }).sketch(most).await {
             // A client has replaced the value since the read, or it has a merge state from an earlier link.
             Err(error) if *error.kind() == ErrorKind::WrongKind => Ok(None),
-            // An owner of 0.1.3 has no pages of counters. The lists are still compared.
-            Err(error) if *error.kind() == ErrorKind::Unsupported && kind == Kind::Counter => Ok(None),
             sketch => sketch,
         }
     }

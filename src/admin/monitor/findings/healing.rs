@@ -4,20 +4,11 @@ use super::{Finding, MeshStatus};
 use crate::members::MemberReport;
 use crate::units;
 use meshwork_client::NodeStatus;
-use meshwork_core::{features::Feature, namespace::Namespace};
+use meshwork_core::namespace::Namespace;
 use std::collections::BTreeMap;
 
 /// The start of the part of `NodeStatus::transition` that has the reason, a colon, and the fix.
 const WAITS: &str = "self-healing waits";
-
-/// Whether the node's version has self-healing.
-pub(super) fn is_known_to(status: &NodeStatus) -> bool {
-    let name = Feature::SelfHealing.name();
-    status
-        .upgrade
-        .as_ref()
-        .is_some_and(|it| it.on.iter().chain(it.off.iter().map(|off| &off.name)).any(|it| it == name))
-}
 
 /// Reports steps that are due, and not safe.
 pub(super) fn waits(mesh_status: &MeshStatus) -> Vec<Finding> {

@@ -114,18 +114,14 @@ fn each_fault_of_a_link_is_one_warning_with_its_fix() {
 }
 
 #[test]
-fn missing_entries_and_basic_merge_rules_are_warnings_unless_the_link_is_new() {
+fn missing_entries_are_a_warning_unless_the_link_is_new() {
     fn old(link: &mut RegionStatus) -> &mut LinkedNamespaceStatus {
         link.namespaces[0].linked_ms = 10_000;
         &mut link.namespaces[0]
     }
-    let faults: [Fault; 3] = [
-        (|link| old(link).is_catching_up = true, "region_catching_up", State::Resyncing, &["with us", "of carts"]),
-        (|link| old(link).lacks_merge_rules_here = true, "region_merge_rules", State::InSync, &["finalize` here"]),
-        (|link| old(link).lacks_merge_rules_there = true, "region_merge_rules", State::InSync, &["finalize` in us"]),
-    ];
+    let faults: [Fault; 1] =
+        [(|link| old(link).is_catching_up = true, "region_catching_up", State::Resyncing, &["with us", "of carts"])];
     faults.into_iter().for_each(assert_one_warning);
-    assert_eq!(all(&linked(|link| link.namespaces[0].lacks_merge_rules_there = true)), []);
     let new = linked(|link| link.namespaces[0].is_catching_up = true);
     assert_eq!(all(&new), []);
     assert_eq!(regions::resyncs(&new), ["this region is catching up with us in carts"]);
@@ -158,7 +154,7 @@ fn retiring(link: &mut RegionStatus) -> &mut FlushRetirement {
 #[test]
 fn the_advice_fits_the_cause_of_missing_entries() {
     const WAITING: RefusedEntries = RefusedEntries { entries: 9, waiting: 2, is_dropping: false };
-    let faults: [Fault; 9] = [
+    let faults: [Fault; 8] = [
         (
             |link| refused(link).refused = [(RefusalCause::Disk, WAITING)].into(),
             "region_refused",
@@ -171,7 +167,6 @@ fn the_advice_fits_the_cause_of_missing_entries() {
             State::Refused,
             &["ahead of its clock", "NTP"],
         ),
-        (|link| retiring(link).needs_upgrade = true, "region_local_flush", State::Refused, &["upgrade finalize"]),
         (|link| retiring(link).awaits_layout = true, "region_local_flush", State::Refused, &["the layout"]),
         (|link| retiring(link).is_late = true, "region_local_flush", State::Refused, &["has not confirmed that flush"]),
         (|link| link.unheard_ms = Some(10_000), "region_one_way", State::CutOff, &["has not reached this one"]),

@@ -51,7 +51,6 @@ pub(super) fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
         found.extend(causes.into_iter().chain(INCOMING_RULES.into_iter().filter_map(apply)));
         found.extend(here.into_iter().flatten());
         found.extend(link.namespaces.iter().filter_map(|namespace| differing_settings(&link, namespace)));
-        found.extend(apply(("region_merge_rules", basic_merge_rules)));
     }
     found
 }
@@ -60,7 +59,7 @@ pub(super) fn all(mesh_status: &MeshStatus) -> Vec<Finding> {
 fn fix_of(cause: RefusalCause, namespace: &str, place: &str) -> String {
     match cause {
         RefusalCause::Flush => {
-            "upgrade both regions, and run `meshwork upgrade finalize` and `meshwork check` in each".to_owned()
+            format!("run `meshwork check` {place}, which says what the retirement of that flush waits for")
         }
         RefusalCause::Watermark => format!(
             "these keys are misses {place}; give {namespace} more memory {place}, or refill it with \
@@ -116,9 +115,7 @@ fn local_flush(link: &RegionStatus, namespace: &LinkedNamespaceStatus, mesh_stat
     let (down, live): (Vec<_>, Vec<_>) = awaited.partition(|member| member.health == "down");
     let nodes: Vec<&str> = if down.is_empty() { &live } else { &down }.iter().map(|it| it.name.as_str()).collect();
     let (region, names) = (&link.name, nodes.join(", "));
-    let fix = if retirement.needs_upgrade {
-        "upgrade all nodes, and run `meshwork upgrade finalize`".to_owned()
-    } else if !down.is_empty() {
+    let fix = if !down.is_empty() {
         format!("start or remove {names}: every member must drop the flushed entries first")
     } else if retirement.awaits_layout {
         "wait until the layout has changed; `meshwork plan` shows the progress".to_owned()
@@ -186,20 +183,6 @@ fn differing_settings(link: &RegionStatus, namespace: &LinkedNamespaceStatus) ->
     let what = format!("the settings of {name} differ in the region {region}: {}", differences.join(", "));
     let fix = format!("run `meshwork namespace set {name}` with the same {} in both regions", flags.join(", "));
     Some(Finding { rule: "region_settings", ..Finding::warning(what, fix) })
-}
-
-fn basic_merge_rules(link: &RegionStatus, _: &MeshStatus) -> Option<Finding> {
-    let name = &link.name;
-    let namespaces =
-        names_of(link, |it| (it.lacks_merge_rules_here || it.lacks_merge_rules_there) && it.linked_ms >= NEW_LINK_MS)?;
-    let here = link.namespaces.iter().any(|it| it.lacks_merge_rules_here).then(|| "here".to_owned());
-    let there = link.namespaces.iter().any(|it| it.lacks_merge_rules_there).then(|| format!("in {name}"));
-    let places = here.into_iter().chain(there).collect::<Vec<_>>().join(" and ");
-    let what = format!(
-        "the feature merge-rules is off {places}, so the basic merge rules apply to {namespaces} on the link to \
-         {name}, and can lose concurrent additions and renewals"
-    );
-    Some(Finding::warning(what, format!("upgrade all nodes and run `meshwork upgrade finalize` {places}")))
 }
 
 fn in_state(link: &RegionStatus, state: LinkState) -> Option<String> {
@@ -359,7 +342,7 @@ pub(in crate::monitor) fn resyncs(mesh_status: &MeshStatus) -> Vec<String> {
 pub(in crate::monitor) fn unknown(namespaces: &[Namespace], linked: &[Region]) -> Vec<Finding> {
     let finding = |namespace: &Namespace| {
         let (kept, gone): (Vec<String>, Vec<String>) =
-            namespace.regions().into_iter().partition(|name| linked.iter().any(|region| region.name == *name));
+            namespace.regions.iter().cloned().partition(|name| linked.iter().any(|region| region.name == *name));
         let (name, kept) = (&namespace.name, if kept.is_empty() { "none".to_owned() } else { kept.join(",") });
         let what = format!("the namespace {name} names a removed region: {}", gone.join(", "));
         let fix = format!(

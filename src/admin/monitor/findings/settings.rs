@@ -4,7 +4,7 @@ use super::{Finding, MeshStatus};
 use meshwork_core::stats::ShardStats;
 use std::collections::BTreeMap;
 
-/// A setting, its digest, and the advice. A node without the setting reports 0, and so does an older one.
+/// A setting, its digest, and the advice. A node without the setting reports 0.
 type Setting = (&'static str, fn(&ShardStats) -> u64, &'static str);
 
 const COPY_TOKENS: &str =

@@ -2,11 +2,10 @@
 
 use super::*;
 use crate::members::Unreachable;
+use crate::testing::{self, with};
 use meshwork_core::{
     id::NodeId,
-    ring::LayoutName,
     stats::ShardStats,
-    value::Hlc,
     wire::control::{DiskStatus, MemberStatus},
 };
 
@@ -14,49 +13,12 @@ const DAY: u64 = 24 * 3600;
 const NOW: u64 = 1_800_000_000;
 
 fn member(node: u128) -> MemberStatus {
-    MemberStatus {
-        node: NodeId(node),
-        name: format!("mesh-{node}"),
-        zone: "a".to_owned(),
-        weight: 100,
-        address: format!("10.0.0.{node}:7400").parse().unwrap(),
-        shards: 1,
-        role: "member".to_owned(),
-        health: "alive".to_owned(),
-        replica: "ready".to_owned(),
-        partitions: 8,
-        clock_offset_ms: None,
-        incarnation: Hlc(1),
-        drained: false,
-        version: String::new(),
-        clock_wrong_by_ms: Some(3),
-    }
+    with(testing::member("mesh", node), |it| it.clock_wrong_by_ms = Some(3))
 }
 
 fn status(node: u128) -> NodeStatus {
-    NodeStatus {
-        schema_version: 1,
-        node: NodeId(node),
-        name: format!("mesh-{node}"),
-        cluster: "c".to_owned(),
-        state: "ready".to_owned(),
-        ready: true,
-        layout: Some(LayoutName { epoch: 1, hash: 7 }),
-        layout_agreed: true,
-        transition: String::new(),
-        partitions_at_risk: 0,
-        members: (1..=3).map(member).collect(),
-        fenced: None,
-        stats: ShardStats::default(),
-        disk: None,
-        certificate_expires: Some(NOW + 300 * DAY),
-        upgrade: None,
-        durations: None,
-        hints_for: None,
-        namespaces: None,
-        round_trips: None,
-        regions: Vec::new(),
-    }
+    let members = (1..=3).map(member).collect();
+    with(testing::status("mesh", node), |it| (it.members, it.certificate_expires) = (members, Some(NOW + 300 * DAY)))
 }
 
 pub(super) fn well() -> MeshStatus {
@@ -97,7 +59,7 @@ fn trips(mesh_status: &mut MeshStatus, to_second: (u64, u64), to_others: (u64, u
             let (took_us, least_us) = if slow { to_second } else { to_others };
             RoundTrip { node, took_us, least_us }
         };
-        status.round_trips = Some(others.map(trip).collect());
+        status.round_trips = others.map(trip).collect();
     }
 }
 
@@ -138,18 +100,17 @@ fn a_step_that_waits_a_clone_and_a_cut_between_two_nodes_are_named() {
 }
 
 #[test]
-fn a_missing_issuer_is_reported_only_if_no_older_node_may_be_it() {
-    let findings = |older: usize, is_issuer| {
+fn a_missing_issuer_is_reported() {
+    let findings = |is_issuer| {
         found(|mesh_status| {
-            for status in mesh_status.asked.iter_mut().skip(older).map(|asked| asked.reported.as_mut().unwrap()) {
+            for status in mesh_status.asked.iter_mut().map(|asked| asked.reported.as_mut().unwrap()) {
                 status.stats.renewal_enabled = 1;
-                status.upgrade.get_or_insert_default().on.push("self-healing".to_owned());
             }
             second(mesh_status).stats.is_issuer = is_issuer;
         })
         .len()
     };
-    assert_eq!([findings(0, 0), findings(0, 1), findings(1, 0)], [1, 0, 0]);
+    assert_eq!([findings(0), findings(1)], [1, 0]);
 }
 
 #[test]
@@ -165,18 +126,6 @@ fn a_pod_without_a_zone_is_reported_if_there_are_more_members_than_copies() {
     };
     assert!(with_copies(3).is_empty());
     assert!(with_copies(2)[0].words().contains("the zones of mesh-2 are unknown"));
-}
-
-#[test]
-fn features_that_stay_off_in_a_new_mesh_are_reported_and_those_of_an_upgrade_are_not() {
-    let findings = |features_stay_off| {
-        found(|MeshStatus { first, .. }| {
-            first.stats.features_stay_off = features_stay_off;
-            first.upgrade.get_or_insert_default().off.push(Default::default());
-        })
-        .len()
-    };
-    assert_eq!([findings(0), findings(1)], [0, 1]);
 }
 
 #[test]
@@ -313,7 +262,7 @@ fn each_fault_is_found_once_with_the_node_and_the_fix() {
             &["layout, by mesh-2", "plan show"],
         ),
         (
-            |mesh_status| mesh_status.first.members.push(MemberStatus { name: "mesh-2".to_owned(), ..member(4) }),
+            |mesh_status| mesh_status.first.members.push(with(member(4), |it| it.name = "mesh-2".to_owned())),
             Severity::Warning,
             &["2 live nodes are called mesh-2: 10.0.0.2:7400, 10.0.0.4:7400", "node.name"],
         ),
@@ -346,7 +295,7 @@ fn a_wrong_clock_is_named_and_clocks_that_agree_need_nobody() {
 fn an_old_identity_of_a_restarted_node_is_no_second_node() {
     let restarted = |mesh_status: &mut MeshStatus| {
         for (role, health) in [("removed", "alive"), ("joining", "down")] {
-            let old = MemberStatus { role: role.to_owned(), health: health.to_owned(), ..member(2) };
+            let old = with(member(2), |it| (it.role, it.health) = (role.to_owned(), health.to_owned()));
             mesh_status.first.members.push(old);
         }
     };

@@ -11,6 +11,7 @@ use meshwork_admin::backup::format::MeshHeader;
 use meshwork_admin::backup::mesh_state;
 use meshwork_admin::manage::{duplicates::DuplicateCheck, mesh_settings::Survey};
 use meshwork_admin::manage::{namespaces, regions, relink, settings};
+use meshwork_client::Eviction;
 use meshwork_client::{Mesh, NamespaceSettings};
 use meshwork_core::limits::VALUE_BYTES_MAX;
 use meshwork_core::mesh_settings::{Certificate, SettingsChange, usual_namespace};
@@ -72,7 +73,7 @@ async fn for_this_mesh(
     name: &str,
     output: Output,
 ) -> Result<NamespaceSettings, Failure> {
-    let (named, is_renamed) = (saved.regions(), saved.name != name);
+    let (named, is_renamed) = (saved.regions.clone(), saved.name != name);
     let settings = NamespaceSettings { name: name.to_owned(), ..saved };
     // This mesh may keep fewer replicas than the one that was backed up.
     let settings = mesh.fitting(settings).await.map_err(connect::failure)?;
@@ -87,10 +88,10 @@ async fn for_this_mesh(
             "warning: the backup is linked to {}, but {why}, so {name} is created unlinked; link it with \
              `meshwork namespace set {name} --regions NAMES --send {}`",
             named.join(", "),
-            settings.send().name()
+            settings.send.name()
         ));
     }
-    Ok(settings.with_regions([]).with_send(SendMode::Values))
+    Ok(NamespaceSettings { send: SendMode::Values, ..settings.with_regions([]) })
 }
 
 impl Destination {
@@ -102,8 +103,8 @@ impl Destination {
 
     /// A namespace that ends with the `wanted` settings.
     fn new(existing: Option<&NamespaceSettings>, wanted: NamespaceSettings, saved: &SavedNamespace, now: Wall) -> Self {
-        let links_last = existing.is_none_or(|it| it.regions().is_empty()) && wanted.send() == SendMode::Values;
-        let later_regions = if links_last { wanted.regions() } else { Vec::new() };
+        let links_last = existing.is_none_or(|it| it.regions.is_empty()) && wanted.send == SendMode::Values;
+        let later_regions = if links_last { wanted.regions.clone() } else { Vec::new() };
         let wanted = if links_last { wanted.with_regions([]) } else { wanted };
         let interim = NamespaceSettings {
             ttl_max: wanted.ttl_max.filter(|_| !shortens(&wanted, saved, now)),
@@ -136,8 +137,8 @@ impl Destination {
         }
         wanted.ack = existing.ack;
         let is_empty = is_empty(mesh, name).await?;
-        if !is_empty || !existing.regions().is_empty() {
-            wanted = wanted.with_regions(existing.regions()).with_send(existing.send());
+        if !is_empty || !existing.regions.is_empty() {
+            (wanted.regions, wanted.send) = (existing.regions.clone(), existing.send);
         }
         let destination = Self::new(Some(existing), wanted, saved, now(mesh));
         // An interrupted restore leaves the interim settings.
@@ -148,7 +149,7 @@ impl Destination {
         let effect = effect.trim_end_matches(". Entries stay.");
         let what = format!("{name} has entries, and other settings than in the backup ({effect})");
         // Older values of evicted keys could return under another policy.
-        if existing.eviction_name() == "on" && destination.wanted.eviction_name() != "on" {
+        if existing.eviction == Eviction::On && destination.wanted.eviction != Eviction::On {
             let next = format!("run `meshwork namespace flush {name}`, or restore only its entries: --only {name}");
             return Err(refused(what, next));
         }
@@ -195,7 +196,7 @@ impl<'a> Adaptation<'a> {
         let is_like_first =
             self.saved_databases.contains(&saved.name) && *saved == NamespaceSettings::like(old, &saved.name);
         if saved.name == old.name || is_like_first {
-            settings = settings.with_eviction_name(new.eviction_name()).expect("it is a policy");
+            settings.eviction = new.eviction;
             settings.ack = new.ack;
         } else if is_script_store(&saved.name) {
             settings.ack = new.ack;

@@ -154,7 +154,7 @@ async fn write(
         if let Some(destination) = plan.destinations.get(&position) {
             let target = Target::new(mesh, &destination.interim, !replaces, false).retry_for(RETRY_FOR);
             let ledger = Ledger::for_share(saved.entries, total);
-            let mut load = Load::new(target.with_features(mesh).await?, saved.entries, ledger);
+            let mut load = Load::new(target, saved.entries, ledger);
             load.write(mesh, (file, &mut reader), &saved.large, &bar).await?;
             loads.push(load);
         } else if loads.len() < plan.destinations.len() {

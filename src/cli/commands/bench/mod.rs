@@ -86,7 +86,7 @@ async fn find(mut plan: Plan, connector: Connector, embedded: bool, output: Outp
     // A separate client for control requests. A wrong address or certificate fails here first.
     let control = connector.clone().connect().await?;
     let namespace = namespace(&control, &plan).await?;
-    if namespace.evicts_volatile()
+    if namespace.eviction == meshwork_client::Eviction::Volatile
         && namespace.ttl_default.or(namespace.ttl_max).is_none()
         && plan.ttls.longest().is_none()
     {

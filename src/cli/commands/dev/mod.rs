@@ -17,7 +17,7 @@ use crate::signals::Signals;
 use crate::{log, open_files};
 use clap::Args;
 use futures_util::future::{join_all, select_all};
-use meshwork_core::namespace::EVICTION_NAMES;
+use meshwork_core::namespace::Eviction;
 use meshwork_node::config::LogFormat;
 use nodes::{MeshSize, Nodes};
 use relay::Relay;
@@ -43,7 +43,7 @@ pub(crate) struct DevArgs {
     #[arg(long, default_value = "hash", value_parser = ["hash", "slots"], value_name = "KIND")]
     placement: String,
     /// When memory is full: evict only keys with an expiry (volatile), any key as a pure cache (on), or nothing (none)
-    #[arg(long, default_value = "volatile", value_parser = EVICTION_NAMES)]
+    #[arg(long, default_value = "volatile", value_parser = Eviction::ALL.map(Eviction::name))]
     eviction: String,
     /// The first Redis port; 0 takes a free one [default: 6379; with a command, JSON output or --no-context, the next
     /// free one]
@@ -75,7 +75,8 @@ pub(crate) async fn run(args: DevArgs, output: Output) -> Result<u8, Failure> {
     open_files::raise_to_portable_limit();
     let mut signals = Signals::new()?.and_hangup()?;
     let has_slots = args.placement == "slots";
-    let eviction = EVICTION_NAMES.into_iter().find(|name| *name == args.eviction).expect("clap has checked it");
+    let eviction =
+        Eviction::ALL.map(Eviction::name).into_iter().find(|name| *name == args.eviction).expect("clap has checked it");
     let DevArgs { nodes, shards, memory, tier, .. } = args;
     let shape = MeshSize { nodes, shards, memory, tier, has_slots, eviction };
     // A person's `redis-cli` would reach the program that has the port. Programs are told the address.

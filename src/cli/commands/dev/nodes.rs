@@ -9,8 +9,6 @@ use crate::commands::serve::http;
 use crate::commands::{cert, serve};
 use crate::context::Context;
 use crate::error::{Exit, Failure};
-use meshwork_client::{ClientControl, Mesh};
-use meshwork_core::wire::control::LayoutChange;
 use meshwork_node::{Config, Node, NodeHandle, StartError, config::MemoryLimit};
 use meshwork_transport::{Authority, Identity, Rights, Role, TlsFiles};
 use std::{
@@ -158,7 +156,6 @@ impl Nodes {
             match mesh.start_at(block, shape).await {
                 Ok(()) => {
                     mesh.ready().await?;
-                    mesh.use_all_features().await;
                     return Ok(mesh);
                 }
                 // Another process took a port after it was probed.
@@ -182,14 +179,7 @@ impl Nodes {
                     self.handles.push(handle);
                 }
                 Err(StartError::Endpoint(_) | StartError::Http { .. }) => return Err(Start::Taken),
-                Err(
-                    error @ (StartError::Config(_)
-                    | StartError::Identity(_)
-                    | StartError::Certificate(_)
-                    | StartError::Advertise { .. }
-                    | StartError::System(_)
-                    | StartError::Thread),
-                ) => return Err(Start::Failed(serve::start_failure(error))),
+                Err(error) => return Err(Start::Failed(serve::start_failure(error))),
             }
         }
         Ok(())
@@ -240,16 +230,6 @@ impl Nodes {
             let states: Vec<_> = self.handles.iter().map(|handle| handle.status().state.clone()).collect();
             Err(Failure::new(Exit::Deadline, format!("not ready within {READY:?}: {}", states.join("; "))))
         })
-    }
-
-    /// Turns on all features; this mesh has no older nodes.
-    pub(super) async fn use_all_features(&self) {
-        let finalize = ClientControl::Change(LayoutChange::Finalize);
-        if let Ok(mesh) = Mesh::builder().local(self.link()).connect().await {
-            // If this fails, a few commands ask for `upgrade finalize`.
-            let _ = mesh.control(finalize).await;
-            mesh.close().await;
-        }
     }
 
     /// The seeds and certificates for a client of this mesh.

@@ -23,7 +23,7 @@ use std::{
 const NAMES: [&str; 3] = ["eu", "us", "ap"];
 /// A longer round trip than this is a mistake; a satellite link has about 600 ms.
 const DELAY_MAX: Duration = Duration::from_millis(800);
-/// How long a new mesh may take to turn on the feature `regions`, and to accept the links.
+/// How long a new mesh may take to accept the links.
 const LINK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The wait for the first answers. The meshes also serve without them.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -90,8 +90,6 @@ async fn link(nodes: &Nodes, all: &[Region]) -> Result<(), Failure> {
         if begun.elapsed() > LINK_TIMEOUT {
             return Err(failure);
         }
-        // The nodes of a new mesh may not have announced their features yet.
-        nodes.use_all_features().await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let begun = Instant::now();

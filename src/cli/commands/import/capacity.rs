@@ -73,10 +73,10 @@ fn limits_of(status: &NodeStatus, added: Vec<(&NamespaceSettings, u64)>) -> Vec<
     let (mut all, mut unevictable) = (0, 0);
     for (settings, bytes) in added {
         all += bytes;
-        let evicts = settings.eviction != Eviction::None;
+        let evicts = settings.eviction == Eviction::On;
         unevictable += if evicts { 0 } else { bytes };
         if let Some(most) = settings.memory_max {
-            let figures = status.namespaces.iter().flatten().find(|figures| figures.name == settings.name);
+            let figures = status.namespaces.iter().find(|figures| figures.name == settings.name);
             let limit = format!("memory_max of {}", settings.name);
             limits.push(fit(&limit, bytes, most, figures.map_or(0, |figures| figures.memory_bytes)));
         }

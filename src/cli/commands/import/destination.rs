@@ -25,8 +25,6 @@ use std::time::{Duration, Instant};
 const CONCURRENT_WRITES: usize = 256;
 /// A write delays the expiry by its own duration, so `--follow` repeats a slower one.
 const SLOW_WRITE: Duration = Duration::from_secs(1);
-const NEEDS_FEATURE: &str =
-    "collections above value_max need the feature large-collections (`meshwork upgrade finalize`)";
 
 /// The flags that decide how keys are written.
 #[derive(Clone, Copy, Default)]
@@ -117,7 +115,7 @@ impl Destination {
         let is_new = mode.is_new;
         // A dry run cannot read from a namespace that it has not created.
         let keep = mode.keep && !(is_new && mode.dry_run);
-        let mut target = Target::new(mesh, &settings, keep, mode.dry_run).with_features(mesh).await?;
+        let mut target = Target::new(mesh, &settings, keep, mode.dry_run);
         target.own_writes = mode.follows.then(|| OwnWrites::new(mode.replaces));
         target.finds_single_copies = mode.is_export;
         let target = Arc::new(target);
@@ -193,11 +191,10 @@ impl Destination {
                         self.ledger.add(&key, ends.into_iter().flatten().min())?;
                     }
                 }
-                KeyContent::Large(kind) if target.takes_large && hand_over(&key, Some(kind)) => {
+                KeyContent::Large(kind) if hand_over(&key, Some(kind)) => {
                     report.note(kind, 0, Outcome::Copied);
                 }
-                KeyContent::Large(kind) if target.takes_large => large.push((key, kind)),
-                KeyContent::Large(_) => report.skip(NEEDS_FEATURE, &key),
+                KeyContent::Large(kind) => large.push((key, kind)),
                 KeyContent::Skipped(why) => report.skip(why, &key),
                 KeyContent::Gone => report.gone += 1,
             }

@@ -54,7 +54,7 @@ pub(super) struct DatabaseMap {
 
 impl DatabaseMap {
     pub(super) async fn of(mesh: &Mesh) -> Result<Self, Failure> {
-        let report = mesh_settings::read(mesh).await?.ok_or_else(connect::unexpected_reply)?;
+        let report = mesh_settings::read(mesh).await?;
         let names = report.settings.databases(&report.configured_databases);
         Ok(Self { names, namespaces: namespaces::all(mesh).await? })
     }

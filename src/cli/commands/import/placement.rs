@@ -6,12 +6,13 @@
 use super::database::first_key;
 use super::filter::KeyFilter;
 use super::pairing::{DatabaseMap, Pairing};
-use super::policy::{Policy, Spares};
+use super::policy::Policy;
 use super::report::{Report, printable};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use meshwork_admin::manage::{mesh_settings, namespaces, settings};
 use meshwork_admin::{members, rpc};
+use meshwork_client::Eviction;
 use meshwork_client::{Mesh, NamespaceSettings};
 use meshwork_core::mesh_settings::{MeshSettings, SettingsChange, usual_namespace};
 use meshwork_core::namespace::Reads;
@@ -116,7 +117,7 @@ impl Placer<'_> {
             let is_free = |name: &String| map.find(name).is_none() && !map.is_database(name);
             let free = [format!("db{database}"), format!("db{database}-{ack}")].into_iter().find(is_free);
             // An operator has chosen any other name, and a new namespace would lack the links to regions.
-            let Some(free) = free.filter(|_| is_usual && before.regions().is_empty()) else {
+            let Some(free) = free.filter(|_| is_usual && before.regions.is_empty()) else {
                 let next = format!(
                     "run `meshwork namespace create NAME --ack {ack}`, and give that name to -n or to `meshwork \
                      database set {database}`"
@@ -130,7 +131,7 @@ impl Placer<'_> {
             (it.settings, it.needs_mapping) = (NamespaceSettings::like(before, &free), true);
         }
         // Leases serve only namespaces in memory.
-        it.settings = NamespaceSettings { ack: policy.ack, ..it.settings.clone().with_reads(Reads::Quorum) };
+        it.settings = NamespaceSettings { ack: policy.ack, reads: Reads::Quorum, ..it.settings.clone() };
         it.notes.push(format!("{} gets ack {ack}, because the source {}", it.settings.name, policy.ack_reason));
         Ok(())
     }
@@ -142,15 +143,15 @@ impl Placer<'_> {
     }
 
     async fn carry_eviction(&self, map: &DatabaseMap, it: &mut Placement, policy: &Policy) -> Result<(), Failure> {
-        let (ours, theirs) = (Spares::of(&it.settings), policy.eviction);
+        let (ours, theirs) = (it.settings.eviction, policy.eviction);
         if ours == theirs {
             return Ok(());
         }
         let (name, reason) = (it.settings.name.clone(), &policy.eviction_reason);
         // `volatile` is the default of a new mesh, but `none` is the choice of an operator.
-        let is_default = ours == Spares::KeysWithoutExpiry && self.pairing.given(it.database).is_none();
+        let is_default = ours == Eviction::Volatile && self.pairing.given(it.database).is_none();
         if theirs > ours || is_default && (it.is_new() || self.has_only_empty_databases(map).await?) {
-            it.settings = it.settings.clone().with_eviction_name(theirs.name()).expect("it is a policy");
+            it.settings.eviction = theirs;
             it.notes.push(format!("{name} gets eviction {}, because the source {reason}", theirs.name()));
         } else {
             let (ours, theirs) = (ours.name(), theirs.name());
@@ -186,7 +187,7 @@ impl Placer<'_> {
 
     async fn change(&self, placement: &Placement) -> Result<(), Failure> {
         let (Placement { database, settings: after, before, .. }, mesh) = (placement, self.mesh);
-        let (name, eviction) = (&after.name, after.eviction_name());
+        let (name, eviction) = (&after.name, after.eviction.name());
         if placement.is_new() {
             let next = match before {
                 Some(_) => "use an administrator's certificate, or add --keep-settings".to_owned(),

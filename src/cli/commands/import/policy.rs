@@ -5,36 +5,12 @@
 use super::connection::{Connection, Dialer};
 use super::survey::Survey;
 use crate::error::Failure;
-use meshwork_client::NamespaceSettings;
+use meshwork_client::Eviction;
 use meshwork_core::namespace::Ack;
-
-/// The keys that an eviction policy spares.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Spares {
-    Nothing,
-    KeysWithoutExpiry,
-    All,
-}
-
-impl Spares {
-    pub(super) fn of(settings: &NamespaceSettings) -> Self {
-        let all = [Self::Nothing, Self::KeysWithoutExpiry, Self::All];
-        all.into_iter().find(|it| it.name() == settings.eviction_name()).expect("each policy is listed")
-    }
-
-    /// The value of `--eviction`.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Nothing => "on",
-            Self::KeysWithoutExpiry => "volatile",
-            Self::All => "none",
-        }
-    }
-}
 
 /// The guarantees that the clients of the source rely on. Each reason completes the words "the source".
 pub(super) struct Policy {
-    pub(super) eviction: Spares,
+    pub(super) eviction: Eviction,
     pub(super) eviction_reason: String,
     pub(super) ack: Ack,
     pub(super) ack_reason: &'static str,
@@ -55,7 +31,7 @@ async fn setting(connection: &mut Connection, info: (&str, &str), name: &str) ->
 impl Policy {
     pub(super) fn of_file() -> Self {
         let eviction_reason = "is a file, which shows no eviction policy".to_owned();
-        Self { eviction: Spares::All, eviction_reason, ack: Ack::Log, ack_reason: "is a file on disk" }
+        Self { eviction: Eviction::None, eviction_reason, ack: Ack::Log, ack_reason: "is a file on disk" }
     }
 
     pub(super) async fn of_servers(dialer: &Dialer, survey: &Survey) -> Result<Self, Failure> {
@@ -78,9 +54,9 @@ impl Policy {
     async fn of_server(connection: &mut Connection) -> Result<Self, Failure> {
         let name = setting(connection, ("memory", "maxmemory_policy"), "maxmemory-policy").await?;
         let eviction = match name.as_deref() {
-            Some(name) if name.starts_with("allkeys-") => Spares::Nothing,
-            Some(name) if name.starts_with("volatile-") => Spares::KeysWithoutExpiry,
-            Some(_) | None => Spares::All,
+            Some(name) if name.starts_with("allkeys-") => Eviction::On,
+            Some(name) if name.starts_with("volatile-") => Eviction::Volatile,
+            Some(_) | None => Eviction::None,
         };
         let hidden = || "hides its eviction policy".to_owned();
         let eviction_reason = name.map_or_else(hidden, |name| format!("has maxmemory-policy {name}"));

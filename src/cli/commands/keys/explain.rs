@@ -77,7 +77,7 @@ fn standing(standing: ReplicaStanding) -> &'static str {
     match standing {
         ReplicaStanding::Ready => "votes",
         ReplicaStanding::Warming => "syncing",
-        ReplicaStanding::NoOwner => "-",
+        _ => "-",
     }
 }
 
@@ -88,6 +88,6 @@ fn held(copy: &Inspection) -> &'static str {
         ReplicaCopy::Ended => "expired value",
         ReplicaCopy::Tombstone => "deletion",
         ReplicaCopy::Ghost => "eviction",
-        ReplicaCopy::Absent => "nothing",
+        _ => "nothing",
     }
 }

@@ -349,10 +349,9 @@ async fn wait_for_hints(mesh: &Mesh, status: &NodeStatus, node: NodeId, output: 
 }
 
 /// The client requests that a node has served so far. Those from other nodes do not count, because it still coordinates
-/// for its own keys. Older nodes report only the total.
-fn client_requests(NodeStatus { stats, namespaces, .. }: &NodeStatus) -> u64 {
-    let of_clients = namespaces.as_ref().map(|all| all.iter().map(|figures| figures.requests).sum());
-    of_clients.unwrap_or(stats.gets + stats.puts + stats.deletes + stats.touches)
+/// for its own keys.
+fn client_requests(status: &NodeStatus) -> u64 {
+    status.namespaces.iter().map(|figures| figures.requests).sum()
 }
 
 /// Whether stopping a node that has left fails calls, in words. Clients get `CLIENTS_MOVED_AFTER` to leave it.

@@ -45,18 +45,18 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     meshwork_node::bound_resident_memory(&config);
     // The storage engine creates its files with the default mode.
     umask(Mode::RWXG | Mode::RWXO);
-    let (resp, cluster, files) = (config.resp, config.resp_cluster, config.tls.files.clone());
+    let (resp, cluster, files) = (config.resp.listen, config.resp.emulates_cluster, config.tls.files.clone());
     let mut options = resp::options(config.memory.bytes());
-    options.transaction_timeout = config.resp_transaction_timeout;
-    (options.splits_keys, options.allows_tls12) = (config.resp_splits_keys, config.resp_allows_tls12);
-    options.redirects = config.resp_redirects;
-    options.allows_plaintext = config.resp_allows_plaintext;
-    options.lists_mesh_clients = config.resp_lists_mesh_clients;
-    options.orders_all_commands = config.resp_orders_all_commands;
-    options.sentinel_masters.clone_from(&config.resp_sentinel_masters);
-    options.hostname.clone_from(&config.resp_hostname);
-    options.access = Some(Access { certificates: files.clone(), tokens: config.resp_tokens.clone() });
-    for (number, name) in config.resp_databases.iter().enumerate() {
+    options.transaction_timeout = config.resp.transaction_timeout;
+    (options.splits_keys, options.allows_tls12) = (config.resp.splits_keys, config.resp.allows_tls12);
+    options.redirects = config.resp.redirects;
+    options.allows_plaintext = config.resp.allows_plaintext;
+    options.lists_mesh_clients = config.resp.lists_mesh_clients;
+    options.orders_all_commands = config.resp.orders_all_commands;
+    options.sentinel_masters.clone_from(&config.resp.sentinel_masters);
+    options.hostname.clone_from(&config.resp.hostname);
+    options.access = Some(Access { certificates: files.clone(), tokens: config.resp.tokens.clone() });
+    for (number, name) in config.resp.databases.iter().enumerate() {
         match options.databases.get_mut(number) {
             Some(database) => database.clone_from(name),
             None => options.databases.push(name.clone()),
@@ -118,7 +118,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     match ended {
         Stopped::Requested => Ok(()),
         Stopped::Refused { .. } => Err(Failure::new(Exit::Refused, ended)),
-        Stopped::Panicked { .. } => Err(Failure::new(Exit::Failed, ended)),
+        _ => Err(Failure::new(Exit::Failed, ended)),
     }
 }
 
@@ -167,26 +167,12 @@ pub(crate) fn refuse_huge_pages() {
 /// that may pass, such as DNS, a route or the clock at a boot, must not have it.
 pub(crate) fn start_failure(error: StartError) -> Failure {
     let exit = match &error {
-        StartError::Config(_) => Exit::Usage,
-        StartError::Identity(_)
-        | StartError::Certificate(_)
-        | StartError::Advertise { .. }
-        | StartError::Endpoint(_)
-        | StartError::Http { .. }
-        | StartError::System(_)
-        | StartError::Thread => Exit::Failed,
+        StartError::Config(_) | StartError::Placement(_) => Exit::Usage,
+        _ => Exit::Failed,
     };
     let failure = Failure::new(exit, format!("the node did not start: {error}"));
     match error {
-        // `config check` does not open the data directory, which has the placement.
-        StartError::Config(problems) if problems.iter().all(|it| it.name == "cluster.placement") => failure,
         StartError::Config(_) => failure.next("`meshwork config check` lists every problem"),
-        StartError::Identity(_)
-        | StartError::Certificate(_)
-        | StartError::Endpoint(_)
-        | StartError::Http { .. }
-        | StartError::Advertise { .. }
-        | StartError::System(_)
-        | StartError::Thread => failure,
+        _ => failure,
     }
 }

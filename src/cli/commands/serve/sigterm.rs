@@ -20,21 +20,21 @@ const EXIT_WITHIN: Duration = Duration::from_secs(20);
 /// Returns when the node should stop. It serves until then.
 pub(super) async fn prepare_stop(node: &NodeHandle, pod: Option<&Pod>, output: Output) {
     let config = node.config();
-    if let Some(pod) = pod.filter(|_| config.leave_on_sigterm.is_none()) {
+    if let Some(pod) = pod.filter(|_| config.node.leave_on_sigterm.is_none()) {
         let mut turn = StopTurn::new(node);
-        if tokio::time::timeout(config.leave_timeout, wait_in_pod(node, pod, &mut turn, output)).await.is_err() {
+        if tokio::time::timeout(config.node.leave_timeout, wait_in_pod(node, pod, &mut turn, output)).await.is_err() {
             tracing::warn!("this node stops although that is not safe, because node.leave_timeout has passed");
         }
         turn.take();
     }
     // Load balancers and Kubernetes send new clients here for a moment after SIGTERM.
-    let delay = if config.resp.is_some() { config.resp_stop_delay } else { Duration::ZERO };
+    let delay = if config.resp.listen.is_some() { config.resp.stop_delay } else { Duration::ZERO };
     if !delay.is_zero() {
         node.announce_stop();
         output.say(format!("the Redis port serves for another {delay:?} (resp.stop_delay)"));
     }
     let delay_ends = Instant::now() + delay;
-    if let Some(timeout) = config.leave_on_sigterm {
+    if let Some(timeout) = config.node.leave_on_sigterm {
         node.announce_stop();
         let extension = timeout.max(delay) + config.node.drain + EXIT_WITHIN;
         systemd::notify(&format!("EXTEND_TIMEOUT_USEC={}", extension.as_micros()));

@@ -121,7 +121,7 @@ pub(crate) fn follow(config: &mut Config) -> Option<String> {
     {
         *advertise = new.with_port(old.port());
         tracing::warn!("this machine no longer has the address {lost}, so the node advertises {advertise}");
-        let listeners = [Some(&mut config.transport.listen), config.resp.as_mut(), config.http.as_mut()];
+        let listeners = [Some(&mut config.transport.listen), config.resp.listen.as_mut(), config.http.as_mut()];
         listeners.into_iter().flatten().filter(|it| it.ip() == lost).for_each(|it| it.set_ip(new.ip));
     }
     let advertise = config.transport.advertise.clone()?;

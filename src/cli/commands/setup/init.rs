@@ -31,7 +31,7 @@ pub(crate) struct InitArgs {
     durable: bool,
     /// When memory is full: evict only keys with an expiry (volatile), any key as a pure cache (on), or nothing (none)
     /// [default: volatile]
-    #[arg(long, value_parser = meshwork_core::namespace::EVICTION_NAMES, conflicts_with = "durable")]
+    #[arg(long, value_parser = meshwork_client::Eviction::ALL.map(meshwork_client::Eviction::name), conflicts_with = "durable")]
     eviction: Option<String>,
     #[command(flatten)]
     ttl: TtlArgs,
@@ -95,10 +95,10 @@ pub(crate) fn run(args: &InitArgs, output: Output) -> Result<(), Failure> {
     let join = (args.nodes > 1).then(|| JoinLine::create(&config, args.nodes - 1, &args.ttl, output)).transpose()?;
 
     let (ca, password_file) = (directory.join(directory::CA), directory.join(directory::PASSWORD));
-    let redis_cli = config.resp.map(|listen| {
+    let redis_cli = config.resp.listen.map(|listen| {
         let host = if listen.ip().is_unspecified() { address.host.clone() } else { listen.ip().to_string() };
         let (password, ca, port) = (shell_word(&password_file), shell_word(&ca), listen.port());
-        let follows = if config.resp_redirects { " -c" } else { "" };
+        let follows = if config.resp.redirects { " -c" } else { "" };
         format!("REDISCLI_AUTH=$(cat {password}) redis-cli{follows} --tls --cacert {ca} -h {host} -p {port}")
     });
     let path = directory.complete(&settings::render(&config))?;

@@ -120,7 +120,8 @@ fn check_ports(config: &Config) -> Result<(), Failure> {
     let issuer = config.issuer_dir.as_ref().map(|_| listen);
     // The listeners stay open until the end, so that two settings cannot name one port.
     let mut listeners = Vec::new();
-    for (setting, address) in [("transport.listen", issuer), ("resp.listen", config.resp), ("http.listen", config.http)]
+    for (setting, address) in
+        [("transport.listen", issuer), ("resp.listen", config.resp.listen), ("http.listen", config.http)]
     {
         let Some(address) = address else { continue };
         listeners
@@ -135,7 +136,7 @@ pub(super) fn hosts(args: &MachineArgs, address: &OwnAddress, config: &Config) -
     let advertised =
         config.transport.advertise.as_ref().and_then(|it| super::address::host(it.rsplit_once(':')?.0).ok());
     let mut hosts = vec![address.host.clone(), address.ip.to_string(), "localhost".to_owned(), "127.0.0.1".to_owned()];
-    hosts.extend([machine, advertised, config.resp_hostname.clone()].into_iter().flatten().chain(args.host.clone()));
+    hosts.extend([machine, advertised, config.resp.hostname.clone()].into_iter().flatten().chain(args.host.clone()));
     hosts.sort_unstable();
     hosts.dedup();
     hosts

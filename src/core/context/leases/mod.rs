@@ -16,7 +16,6 @@ pub(crate) use holder::Leases;
 
 use super::Context;
 use super::ledger::Account;
-use crate::features::Feature;
 use crate::id::{KeyHash, PartitionId};
 use crate::namespace::Reads;
 use crate::origin::PeerShard;
@@ -39,8 +38,7 @@ struct Basis {
 impl Basis {
     /// `None`: there are no leases under this view.
     fn of(view: &View) -> Option<Self> {
-        let is_known = view.is_on(Feature::ReadLeases) || view.all_know(Feature::ReadLeases);
-        let ring = view.ring.as_ref().filter(|_| is_known && view.other_layout.is_none())?;
+        let ring = view.ring.as_ref().filter(|_| view.other_layout.is_none())?;
         let (mut hasher, mut copies) = (blake3::Hasher::new(), 0);
         hasher.update(&ring.name().epoch.to_le_bytes()).update(&ring.name().hash.to_le_bytes());
         for known in view.namespaces.all().filter(|known| known.live && known.namespace.has_leased_reads()) {
@@ -62,7 +60,7 @@ impl Context {
     /// The view has replaced `old`. Leases end if their basis has changed.
     pub(crate) fn on_view_for_leases(&mut self, old: &View, out: &mut dyn ShardOutbox) {
         let (now, view) = (self.now.mono, &*self.view);
-        if view.namespaces.iter().any(|(_, namespace)| namespace.reads() == Reads::Leased) {
+        if view.namespaces.iter().any(|(_, namespace)| namespace.reads == Reads::Leased) {
             self.promises.wait_out_earlier_process(now);
         }
         let basis = Basis::of(view);

@@ -131,13 +131,13 @@ impl Replicated {
             n: self.n,
             partitions: self.partitions,
             lives: self.lives.iter().filter(|it| is_wanted(life_hash(*it))).map(|(node, at)| (*node, *at)).collect(),
-            features: Some(features),
+            features,
             regions: if regions { (*self.regions).clone() } else { Default::default() },
-            healing: Some(HealingState {
+            healing: HealingState {
                 absences: absences.map(|(node, absence)| (*node, *absence)).collect(),
                 reports: reports.map(|(node, report)| (*node, report.clone())).collect(),
                 ..self.healing
-            }),
+            },
             settings: if self.settings_hash().is_some_and(is_wanted) {
                 (*self.settings).clone()
             } else {

@@ -61,9 +61,9 @@ pub struct Dissemination {
 }
 
 impl Dissemination {
-    /// `peer` has a state with this digest; `None`: another one than this node.
-    pub fn learn(&mut self, peer: NodeId, digest: Option<Digest>) {
-        self.digests.insert(peer, digest.unwrap_or_default());
+    /// `peer` has a state with this digest.
+    pub fn learn(&mut self, peer: NodeId, digest: Digest) {
+        self.digests.insert(peer, digest);
     }
 
     /// Forgets the digests of `peer`.
@@ -114,7 +114,7 @@ impl Dissemination {
     }
 
     /// Whether `peer` needs the state with `digest`. Assumes that the caller sends it.
-    pub fn answers(&mut self, peer: NodeId, digest: Digest) -> bool {
+    fn answers(&mut self, peer: NodeId, digest: Digest) -> bool {
         self.digests.get(&peer) != Some(&digest) && self.sent.insert(peer, digest) != Some(digest)
     }
 }
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn a_peer_that_has_the_state_is_owed_nothing() {
         let mut dissemination = Dissemination::default();
-        dissemination.learn(NodeId(2), Some(state(77, None, None).digest));
+        dissemination.learn(NodeId(2), state(77, None, None).digest);
         assert_eq!(targets(&mut dissemination, 2, state(77, None, None)), [0]);
         assert_eq!(targets(&mut dissemination, 2, state(78, None, None)), [0, 2]);
         assert_eq!(targets(&mut dissemination, 2, state(78, Some(Stage::Acked), None)), [0, 2]);
@@ -182,7 +182,7 @@ mod tests {
     fn outdated_messages_get_no_second_copy_of_a_state() {
         let (mut dissemination, peer) = (Dissemination::default(), NodeId(0));
         assert_eq!(targets(&mut dissemination, 1, state(78, None, None)), [0]);
-        dissemination.learn(peer, None);
+        dissemination.learn(peer, Digest::default());
         assert!(!dissemination.answers(peer, state(78, None, None).digest));
         assert!(dissemination.answers(peer, state(79, None, None).digest));
         assert!(targets(&mut dissemination, 1, state(79, None, None)).is_empty());

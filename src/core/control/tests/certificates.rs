@@ -1,6 +1,6 @@
 //! Which removals revoke a certificate, and that the mesh stores none while an older node may return.
 
-use super::transitions::{change, id, mesh, seconds};
+use super::transitions::{change, id, seconds};
 use crate::{
     mesh_settings::Certificate,
     testing::control_rig::{ControlRig, Index},
@@ -8,13 +8,13 @@ use crate::{
     wire::control::{ControlReply, LayoutChange},
 };
 
-fn certificate(number: u8) -> Certificate {
+pub(super) fn certificate(number: u8) -> Certificate {
     Certificate { key: [number; 32], holder: format!("node/node-{number}"), issued: Wall(1_000) }
 }
 
-/// Three nodes with certificates of their own, and their features off.
+/// Three nodes with certificates of their own, whose upgrade is not finalized.
 fn start(rig: &mut ControlRig) -> Vec<Index> {
-    let nodes = mesh(rig, ControlRig::leave_features_off);
+    let nodes = super::upgrades::upgraded_mesh(rig);
     (1..).zip(&nodes).for_each(|(number, node)| rig.set_certificate(*node, certificate(number)));
     rig.run(seconds(3));
     nodes

@@ -36,7 +36,6 @@ pub(super) fn mesh_of(rig: &mut ControlRig, count: u16, settings: impl Fn(&mut N
     let nodes: Vec<Index> = (1..=count).map(founder).collect();
     rig.run(seconds(8));
     assert!(on(rig, &nodes, 1), "{:#?}", rig.status(0));
-    assert_eq!(change(rig, nodes[0], LayoutChange::Finalize), ControlReply::Changed(true));
     rig.run(seconds(3));
     nodes
 }

@@ -12,6 +12,7 @@ mod returns;
 mod skip_dead;
 mod state_sync;
 mod transitions;
+mod upgrades;
 
 /// The cases of a slow test: `few` by default, and `all` with `MESHWORK_LONG=1`.
 fn cases<T>(few: T, all: T) -> T {

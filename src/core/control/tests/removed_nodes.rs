@@ -2,7 +2,6 @@
 
 use super::transitions::{change, id, members, mesh, on, seconds};
 use crate::{
-    features::Feature,
     limits::REMOVED_FOR,
     ring::RoleState,
     testing::control_rig::{ControlRig, Index},
@@ -16,7 +15,7 @@ fn knows(rig: &ControlRig, index: Index, number: u128) -> Option<RoleState> {
 /// Three live nodes, and two that were members, died and were removed.
 fn mesh_of_three_after_five() -> (ControlRig, Vec<Index>, Vec<Index>) {
     let mut rig = ControlRig::new(71);
-    let mut nodes = mesh(&mut rig, ControlRig::leave_features_off);
+    let mut nodes = mesh(&mut rig, |_| {});
     nodes.extend([4, 5].map(|number| rig.start(rig.config(number))));
     assert!(rig.run_until(seconds(120), |rig| nodes.iter().all(|node| members(rig, *node).len() == 5)).is_some());
     let settled = |rig: &ControlRig, nodes: &[Index], epoch| on(rig, nodes, epoch);
@@ -47,10 +46,7 @@ fn removed_nodes_are_forgotten_by_all_and_a_late_one_joins_as_new_and_brings_nob
     let (mut rig, nodes, dead) = mesh_of_three_after_five();
     pass(&mut rig, &nodes, REMOVED_FOR);
     let all = |rig: &ControlRig, number, state| nodes.iter().all(|node| knows(rig, *node, number) == state);
-    assert!(all(&rig, 4, Some(RoleState::Removed)), "an older version may still be about");
-    assert_eq!(change(&mut rig, nodes[0], LayoutChange::Finalize), ControlReply::Changed(true));
     assert!(rig.run_until(seconds(60), |rig| all(rig, 4, None) && all(rig, 5, None)).is_some());
-    assert!(nodes.iter().all(|node| rig.view(*node).is_on(Feature::ForgottenNodes)));
     rig.run(seconds(10));
     let before = rig.syncs();
     rig.run(seconds(60));
@@ -68,7 +64,6 @@ fn removed_nodes_are_forgotten_by_all_and_a_late_one_joins_as_new_and_brings_nob
 #[test]
 fn a_node_removed_lately_is_not_forgotten() {
     let (mut rig, nodes, _) = mesh_of_three_after_five();
-    assert_eq!(change(&mut rig, nodes[0], LayoutChange::Finalize), ControlReply::Changed(true));
     pass(&mut rig, &nodes, REMOVED_FOR - seconds(600));
     assert!(nodes.iter().all(|node| knows(&rig, *node, 4) == Some(RoleState::Removed)));
 }

@@ -13,11 +13,18 @@ fn by_hand(config: &mut NodeConfig) {
     (config.cluster.manual_layout, config.disk) = (true, true);
 }
 
-/// A mesh whose members all see each other. Its features stay off for a minute.
-fn older_mesh(rig: &mut ControlRig) -> Vec<Index> {
+/// A mesh whose members all see each other.
+fn manual_mesh(rig: &mut ControlRig) -> Vec<Index> {
     let nodes = mesh(rig, by_hand);
     rig.run(seconds(5));
     nodes
+}
+
+/// How often a member has resynced after an absence. It must have kept its data.
+#[track_caller]
+pub(super) fn resyncs(rig: &ControlRig, node: Index) -> u64 {
+    assert_eq!(rig.view(node).resets, 0);
+    rig.view(node).absence.resyncs
 }
 
 /// Commits a new weight as layout `epoch`.
@@ -101,18 +108,22 @@ fn a_node_with_a_disk_drops_refused_values_only_after_it_has_set_them_aside() {
 #[test]
 fn a_crash_during_a_data_reset_repeats_the_reset_and_a_later_restart_does_not() {
     let mut rig = ControlRig::new(3);
-    let mut nodes = older_mesh(&mut rig);
-    abandon_last(&mut rig, &nodes);
-    rig.set_reports(nodes[2], false);
+    let mut nodes = mesh_of(&mut rig, 4, |config| {
+        removes(config);
+        config.disk = true;
+    });
+    cut_off(&mut rig, &nodes[3..], &nodes);
+    assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes[..3], 2)).is_some());
+    rig.set_reports(nodes[3], false);
     rig.heal();
-    assert!(rig.run_until(seconds(60), |rig| rig.view(nodes[2]).absence.is_withdrawn).is_some());
+    assert!(rig.run_until(seconds(60), |rig| rig.view(nodes[3]).absence.is_withdrawn).is_some());
     for resets in [1, 0] {
         rig.run(seconds(3));
-        rig.kill(nodes[2]);
-        nodes[2] = rig.start(rig.config_from_disk(nodes[2]));
+        rig.kill(nodes[3]);
+        nodes[3] = rig.start(rig.config_from_disk(nodes[3]));
         rig.run(seconds(10));
-        assert!(on(&rig, &nodes, 2), "{:#?}", rig.status(nodes[2]));
-        assert_eq!(rig.view(nodes[2]).resets, resets);
+        assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes, 3)).is_some(), "{:#?}", rig.status(nodes[3]));
+        assert_eq!(rig.view(nodes[3]).resets, resets);
     }
 }
 
@@ -133,9 +144,9 @@ fn a_member_that_has_missed_two_layouts_resyncs_and_tombstones_stay_until_then()
 }
 
 #[test]
-fn a_member_that_both_sides_of_a_merged_conflict_have_abandoned_resets_its_data() {
+fn a_member_that_both_sides_of_a_merged_conflict_have_abandoned_resyncs() {
     let mut rig = ControlRig::new(5);
-    let nodes = older_mesh(&mut rig);
+    let nodes = manual_mesh(&mut rig);
     nodes.iter().for_each(|node| cut_off(&mut rig, &[*node], &nodes));
     commit(&mut rig, nodes[0], 2, 50);
     commit(&mut rig, nodes[1], 2, 70);
@@ -148,13 +159,13 @@ fn a_member_that_both_sides_of_a_merged_conflict_have_abandoned_resets_its_data(
     assert!(rig.run_until(seconds(60), |rig| nodes[..2].iter().all(|node| has_merged(rig, node))).is_some());
     rig.heal();
     assert!(rig.run_until(seconds(90), |rig| on(rig, &nodes, 3)).is_some(), "{:#?}", rig.status(nodes[2]));
-    assert_eq!([0, 1, 2].map(|at| rig.view(nodes[at]).resets), [0, 0, 1]);
+    assert_eq!([0, 1, 2].map(|at| resyncs(&rig, nodes[at])), [1; 3], "the two sides have abandoned each other too");
 }
 
 #[test]
 fn the_other_side_of_a_layout_change_drops_nothing_before_its_handback() {
     let mut rig = ControlRig::new(6);
-    let nodes = older_mesh(&mut rig);
+    let nodes = manual_mesh(&mut rig);
     abandon_last(&mut rig, &nodes);
     rig.set_reports(nodes[2], false);
     rig.heal();

@@ -1,6 +1,7 @@
-//! Tests which members reset their data after `layout skip-dead`. They were down, partitioned, or in conflict with the
+//! Tests which members resync after `layout skip-dead`. They were down, partitioned, or in conflict with the
 //! others (ring/README.md, "Transitions"; `node::reconcile`).
 
+use super::returns::resyncs;
 use super::transitions::{change, epoch, id, members, mesh, on, seconds};
 use crate::{
     config::NodeConfig,
@@ -39,12 +40,12 @@ fn a_member_that_restarts_after_it_settled_is_not_taken_for_one_that_was_given_u
     assert!([nodes[1], again].iter().all(|node| reads(&rig, *node) && rig.view(*node).other_layout.is_some()));
     let complete = |rig: &ControlRig| [nodes[0], nodes[1], again].iter().all(|node| rig.view(*node).complete);
     assert!(rig.run_until(seconds(90), complete).is_some(), "{:#?}", rig.status(again));
-    assert_eq!([nodes[0], nodes[1], again].map(|node| rig.view(node).resets), [0; 3]);
+    assert_eq!([nodes[0], nodes[1], again].map(|node| resyncs(&rig, node)), [0; 3]);
 }
 
 /// Writes that it acknowledges after its return are new.
 #[test]
-fn a_member_that_comes_back_while_it_is_given_up_starts_empty_at_once_and_only_once() {
+fn a_member_that_comes_back_while_it_is_given_up_resyncs_once() {
     let mut rig = ControlRig::new(45);
     let nodes = mesh(&mut rig, |_| {});
     let joiner = rig.start(rig.config(4));
@@ -55,15 +56,15 @@ fn a_member_that_comes_back_while_it_is_given_up_starts_empty_at_once_and_only_o
     assert_eq!(change(&mut rig, nodes[0], LayoutChange::SkipDead), ControlReply::Changed(true));
     let back = rig.start(rig.config(3));
     rig.run(seconds(20));
-    assert_eq!((rig.view(back).resets, rig.view(back).other_layout.is_some()), (1, true), "the transition goes on");
+    assert_eq!((resyncs(&rig, back), rig.view(back).other_layout.is_some()), (0, true), "the transition goes on");
     rig.set_moves(joiner, true);
     let all = [nodes[0], nodes[1], joiner, back];
     assert!(rig.run_until(seconds(60), |rig| on(rig, &all, 2)).is_some(), "{:#?}", rig.status(joiner));
-    assert_eq!(all.map(|node| rig.view(node).resets), [0, 0, 0, 1]);
+    assert_eq!(all.map(|node| resyncs(&rig, node)), [0, 0, 0, 1]);
 }
 
 #[test]
-fn a_paused_member_that_was_skipped_is_emptied_when_it_goes_on() {
+fn a_paused_member_that_was_skipped_resyncs_when_it_goes_on() {
     // That it was given up is no word of its own, though its disk knows it for a member.
     for restarted in [false, true] {
         let mut rig = ControlRig::new(35);
@@ -86,14 +87,14 @@ fn a_paused_member_that_was_skipped_is_emptied_when_it_goes_on() {
         rig.run(seconds(60));
         let view = rig.view(nodes[2]);
         assert!(on(&rig, &[nodes[0], nodes[1], nodes[2], joiner], 2));
-        assert_eq!((view.resets, view.state), (1, ReplicaState::Syncing));
-        assert_eq!(rig.view(nodes[0]).resets, 0);
+        assert_eq!((resyncs(&rig, nodes[2]), view.state), (1, ReplicaState::Syncing));
+        assert_eq!(resyncs(&rig, nodes[0]), 0);
     }
 }
 
 /// Its data belongs to an older layout, and the others have dropped the tombstones that they wrote since.
 #[test]
-fn a_member_that_was_skipped_and_hears_of_the_next_layout_only_is_emptied() {
+fn a_member_that_was_skipped_and_hears_of_the_next_layout_only_resyncs() {
     // It makes no layouts itself.
     let by_hand = |config: &mut NodeConfig| config.cluster.manual_layout = config.address == ControlRig::address(3);
     let begin = || {
@@ -125,14 +126,14 @@ fn a_member_that_was_skipped_and_hears_of_the_next_layout_only_is_emptied() {
         assert!(on(&rig, &[nodes[0], nodes[1], joiner], 2), "it waits for all to be up");
         rig.heal();
         assert!(rig.run_until(seconds(60), |rig| rig.view(nodes[2]).moving).is_some());
-        assert_eq!(rig.view(nodes[2]).resets, 1, "cut off {early:?} before");
+        assert_eq!(resyncs(&rig, nodes[2]), 1, "cut off {early:?} before");
     }
     assert!(missed > 0, "it heard of it each time, or was missed");
 }
 
 /// It has another layout of the same epoch, and the order of the two names says nothing.
 #[test]
-fn a_member_that_was_skipped_with_another_layout_of_that_epoch_is_emptied() {
+fn a_member_that_was_skipped_with_another_layout_of_that_epoch_resyncs() {
     let (mut lesser, mut greater) = (0, 0);
     for (own, others) in [(50, 70), (70, 50)] {
         let mut rig = ControlRig::new(41);
@@ -152,7 +153,7 @@ fn a_member_that_was_skipped_with_another_layout_of_that_epoch_is_emptied() {
         rig.run(seconds(30));
         rig.heal();
         assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes, 3)).is_some(), "{:#?}", rig.status(nodes[2]));
-        assert_eq!([0, 1, 2].map(|at| rig.view(nodes[at]).resets), [0, 0, 1], "{own:?} {others:?}");
+        assert_eq!([0, 1, 2].map(|at| resyncs(&rig, nodes[at])), [0, 0, 1], "{own:?} {others:?}");
     }
     assert!(lesser > 0 && greater > 0);
 }
@@ -160,7 +161,7 @@ fn a_member_that_was_skipped_with_another_layout_of_that_epoch_is_emptied() {
 /// The node that abandoned its data was cut off before it heard that the older layout retired, and is the first that it
 /// meets.
 #[test]
-fn a_member_that_was_skipped_is_emptied_though_its_conflict_was_settled_beside_the_older_layout() {
+fn a_member_that_was_skipped_resyncs_though_its_conflict_was_settled_beside_the_older_layout() {
     let begin = || {
         let mut rig = ControlRig::new(42);
         let nodes = manual_mesh(&mut rig);
@@ -200,7 +201,7 @@ fn a_member_that_was_skipped_is_emptied_though_its_conflict_was_settled_beside_t
         [waits, nodes[2]].into_iter().for_each(|other| rig.cut(knows, other));
         rig.run(seconds(60));
         assert_eq!([knows, waits, nodes[2]].map(|node| active(&rig, node)), [vec![2], vec![1, 3], vec![1, 3]]);
-        assert_eq!([waits, nodes[2]].map(|node| rig.view(node).resets), [0, 0], "nothing that they know of went by");
+        assert_eq!([waits, nodes[2]].map(|node| resyncs(&rig, node)), [0, 0], "nothing that they know of went by");
         if restarted {
             // It knows no more that it came to what lies below the newest for the other.
             let config = rig.config(u16::try_from(waits).unwrap() + 1);
@@ -228,7 +229,7 @@ fn a_member_that_was_skipped_is_emptied_though_its_conflict_was_settled_beside_t
         rig.set_moves(nodes[2], true);
         let all = [knows, waits, nodes[2]];
         assert!(rig.run_until(seconds(90), |rig| on(rig, &all, 3)).is_some(), "{:#?}", rig.status(nodes[2]));
-        assert_eq!([knows, waits, nodes[2]].map(|node| rig.view(node).resets), [0, 0, 1], "cut off {early:?} before");
+        assert_eq!([knows, waits, nodes[2]].map(|node| resyncs(&rig, node)), [0, 0, 1], "cut off {early:?} before");
     }
     assert!(met > 0, "both retired it each time, or neither");
 }

@@ -155,16 +155,13 @@ fn a_transition_of_many_nodes_ends_though_members_cannot_reach_the_collector() {
 }
 
 #[test]
-fn many_nodes_of_two_versions_agree_on_a_join_and_then_exchange_no_state() {
+fn many_nodes_agree_on_a_join_and_then_exchange_no_state() {
     let mut rig = ControlRig::new(2);
     let mut nodes: Vec<Index> = Vec::new();
     for number in 1..=21 {
         let mut config = rig.config(number);
         (config.cluster.bootstrap_expect, config.weight) = (20, 2);
         nodes.push(rig.start(config));
-        if number % 2 == 0 {
-            rig.set_older(nodes[nodes.len() - 1]);
-        }
         if number >= 20 {
             assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes, u64::from(number) - 19)).is_some(), "{number}");
         }

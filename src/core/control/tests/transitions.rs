@@ -299,13 +299,13 @@ fn a_commit_waits_for_no_quiet_and_is_refused_where_it_would_stop_half_way() {
     let busy = change(&mut rig, nodes[0], LayoutChange::Commit(3));
     assert!(matches!(busy, ControlReply::Refused { .. }), "{busy:?}");
     assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes, 2)).is_some());
-    rig.kill(nodes[2]);
-    rig.run(seconds(15));
+    nodes[1..].iter().for_each(|node| rig.kill(*node));
+    rig.run(seconds(30));
     assert_eq!(change(&mut rig, nodes[0], LayoutChange::Weight(id(2), 70)), ControlReply::Changed(true));
     let ControlReply::Refused { reason, .. } = change(&mut rig, nodes[0], LayoutChange::Commit(3)) else {
-        panic!("a member is down")
+        panic!("most members are down")
     };
-    assert!(reason.contains("node-3") && reason.contains("node remove"), "{reason}");
+    assert!(reason.contains("node-2") && reason.contains("node remove"), "{reason}");
 }
 
 #[test]

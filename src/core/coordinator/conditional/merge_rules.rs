@@ -33,7 +33,7 @@ pub(super) fn mutation_for(
     let (text, sets_expiry) = match &conditional.change {
         ConditionalOp::Put { value, ttl } if kind == Kind::String => {
             let write = |class| Some((&value[..], ElementWrite::new(kind, class, before, value)?));
-            // `get_or_load` and clients before 0.1.2 write under a version, but derive nothing from the old value.
+            // `get_or_load` writes under a version, but derives nothing from the old value.
             let is_loaded = !subject.options.derived && matches!(conditional.condition, Condition::IfVersion(_));
             let text = match subject.options.class {
                 _ if is_loaded => return None,

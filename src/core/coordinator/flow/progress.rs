@@ -17,7 +17,6 @@ use crate::coordinator::read_quorum::ReadResponse;
 use crate::coordinator::request::Task;
 use crate::coordinator::write::Write;
 use crate::coordinator::write_quorum::WriteResponse;
-use crate::features::Feature;
 use crate::limits::{BULK_SILENCE_MAX, READ_TIMEOUT, WRITE_TIMEOUT};
 use crate::origin::{OperationId, Origin, PeerShard};
 use crate::outbox::ShardOutbox;
@@ -96,11 +95,7 @@ impl Forwarded {
     /// The grant covers the silence that this node would bear anyway, because the next one may be held up as long.
     fn extend(&mut self, cx: &Context, id: OperationId, out: &mut dyn ShardOutbox) -> bool {
         let now = cx.now.mono;
-        let takes_grant = |to: &PeerShard| {
-            cx.windows.is_moving(id, *to)
-                && cx.view.members[usize::from(self.to)].knows(Feature::Extensions)
-                && cx.view.fence.is_none()
-        };
+        let takes_grant = |to: &PeerShard| cx.windows.is_moving(id, *to) && cx.view.fence.is_none();
         let Some(to) = peer_of(cx, &self.task, self.to).filter(takes_grant) else { return now < self.waits_until };
         self.waits_until = self.waits_until.max(cx.windows.stalls_at(id, to).unwrap_or(now));
         let end = self.waits_until.max(now + WRITE_TIMEOUT).min(self.task.subject.limit);

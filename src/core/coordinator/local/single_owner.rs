@@ -20,7 +20,7 @@ use crate::replica::Stamp;
 use crate::retry;
 use crate::scratch::Scratch;
 use crate::storage::{NamespaceSlot, Put, PutOptions};
-use crate::value::mutation::{feature_of, is_delta, is_query};
+use crate::value::mutation::{is_delta, is_query};
 use crate::value::{Mutation, Version};
 use crate::wire::client::{QuorumInfo, Ttl};
 use crate::wire::peer::KeyRef;
@@ -131,8 +131,7 @@ fn mutate_alone(
     ttl: Ttl,
     proof: ReadProof,
 ) -> Option<(Version, Scratch)> {
-    let feature = feature_of(bytes);
-    if !cx.view.is_on(feature) && !cx.view.all_know(feature) || is_delta(bytes) {
+    if is_delta(bytes) {
         return None;
     }
     let mutation = Mutation::decode(bytes)?;

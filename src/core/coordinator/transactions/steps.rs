@@ -18,7 +18,6 @@ use crate::coordinator::mutation::{MutationInput, check_owner, is_refill};
 use crate::coordinator::reply::{count_lookup, deliver};
 use crate::coordinator::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
 use crate::coordinator::write::{Expiry, NewWrite};
-use crate::features::Feature;
 use crate::id::{NamespaceId, TransactionId};
 use crate::intent::Classified;
 use crate::origin::Origin;
@@ -90,7 +89,7 @@ impl Coordinator {
     ) -> Option<Result<(), Refused>> {
         match *step {
             Step::Peek { wants_value: false } => {
-                let known = self.may_transact(cx).and_then(|()| rules_of(cx, request).map(drop));
+                let known = cx.view.ring.is_some().ok_or_else(no_layout).and_then(|()| rules_of(cx, request).map(drop));
                 let state = known.map(|()| empty_state(cx, request.namespace));
                 Some(state.map(|state| answer_state(origin, Status::Ok, &state, QuorumInfo::default(), out)))
             }
@@ -129,19 +128,11 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         let is_owner = self.own_quorum_spec(cx, request.namespace, hash, request.consistency).is_some();
-        if !is_owner || self.may_transact(cx).is_err() || check_key(request.key).is_err() {
+        if !is_owner || cx.view.ring.is_none() || check_key(request.key).is_err() {
             return false;
         }
         peek(cx, origin, &KeyRef { namespace: request.namespace, hash, key: request.key }, wants_value, out);
         true
-    }
-
-    /// Checks that all members know transactions.
-    fn may_transact(&self, cx: &Context) -> Result<(), Refused> {
-        if cx.view.ring.is_none() {
-            return Err(no_layout());
-        }
-        self.may_use(cx, Feature::Transactions)
     }
 
     /// Starts a step at this owner. `quorum` is R, and the vote that the request carried.
@@ -155,10 +146,6 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
         let hash = task.subject.hash;
-        // A transaction that holds locks must be able to end, whatever the members have announced since.
-        if !matches!(step, Step::Unlock(_) | Step::Write { .. }) {
-            self.may_transact(cx)?;
-        }
         check_owner(cx, route)?;
         let lock = match step {
             Step::Peek { wants_value } => {
@@ -368,10 +355,7 @@ fn empty_state<'a>(cx: &mut Context, namespace: NamespaceId) -> KeyState<'a> {
         has_sessions: own.has_sessions(),
         is_durable: own.ack.is_durable(),
         flushed: cx.replica.flushed(own.slot).hlc,
-        large_from: cx
-            .view
-            .is_on(Feature::LargeCollections)
-            .then(|| u32::try_from(cx.replica.large_limits().large_from).unwrap_or(u32::MAX)),
+        large_from: u32::try_from(cx.replica.large_limits().large_from).unwrap_or(u32::MAX),
     };
     let now = cx.replica.served_until(cx.now);
     KeyState {

@@ -125,13 +125,13 @@ impl Sender {
         }
         self.long.remove_first();
         let local_marks = lane.flushes(host.view()).local_marks();
-        let mut draft = Draft { encoding: self.encoding, local_marks, ..Draft::default() };
+        let mut draft = Draft { local_marks, ..Draft::default() };
         add_item(host, lane, hash, &mut draft);
         if draft.items.is_empty() {
             return;
         }
         let (frame, batch) = self.seal(host, namespace, echo, draft);
-        let may_cut = self.takes_fragments && self.long.whole_until <= host.now();
+        let may_cut = self.long.whole_until <= host.now();
         if may_cut && batch.bytes >= LONG_BYTES && host.make_room(batch.bytes) {
             self.long.outgoing = Some(Outgoing { batch, frame, offset: 0, id: self.last_id });
         } else {

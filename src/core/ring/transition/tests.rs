@@ -71,7 +71,7 @@ fn joins_of_histories_commute_and_repeat_without_effect() {
             let both = joined(left, right, &roles);
             assert_eq!(both, joined(right, left, &roles));
             assert_eq!(both, joined(&both, right, &roles));
-            assert_eq!(both.digest(), joined(right, left, &roles).digest());
+            assert_eq!(crate::ring::digest_of(&both), crate::ring::digest_of(&joined(right, left, &roles)));
             assert!(both.current_name() >= left.current_name(), "a history only moves forward");
         }
     }

@@ -258,11 +258,6 @@ impl Memtable {
 
 // `Reclaim`.
 impl Memtable {
-    /// Sets whether the mesh can run the mutation that removes dead elements.
-    pub(crate) fn set_reclaims(&mut self, is_on: bool) {
-        self.reclaim.set_on(is_on);
-    }
-
     /// Sets whether the streams of a namespace drop acknowledged entries when memory is short.
     pub(crate) fn set_trims_streams(&mut self, slot: NamespaceSlot, trims: bool) {
         self.entries.namespaces[usize::from(slot.0)].iter_mut().for_each(|namespace| namespace.trims_streams = trims);

@@ -705,7 +705,6 @@ fn a_value_that_is_evicted_before_the_store_has_it_counts_as_a_skipped_demotion(
     let config = TierConfig { capacity: 64 << 20, head: 0, write_per_day: 1 << 30, value_min: 512 };
     table.open_tier(config, InUse::default(), 1);
     table.set_stored(EVICTABLE, true);
-    table.set_demotes_stored(true);
     for key in 0..500u32 {
         let stored = put(&mut table, 1, EVICTABLE, &key.to_be_bytes(), &value(1, &[7; 1_024]));
         assert_eq!(stored, Put::Applied { pin: None });

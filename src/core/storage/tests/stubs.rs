@@ -18,7 +18,6 @@ fn values_that_wait_for_the_store_do_not_displace_stubs() {
         1,
     );
     table.set_stored(EVICTABLE, true);
-    table.set_demotes_stored(true);
     for key in 0..1_000 {
         write(&mut table, key);
         // A change that is taken and gets no ticket counts as stored.

@@ -3,8 +3,6 @@
 #![allow(clippy::cast_possible_truncation, reason = "numbers are drawn below 256")]
 
 use super::mutations::{answered, edit, members};
-use crate::features::{Feature, FeatureSet};
-use crate::input::ShardInput;
 use crate::rng::Rng;
 use crate::testing::{Call, Rig, RigConfig};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
@@ -14,7 +12,7 @@ use crate::value::field_expiry::{ExpireCondition, fields_of, visible_until};
 use crate::value::{Field, FieldChange, Kind, MutationOp, MutationResult, Pairs, PutCondition, Query, Typed};
 use crate::wire::client::{Condition, Status, Ttl};
 use crate::wire::inspect::Inspection;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 const KEY: &str = "hash";
 const SECOND: Duration = Duration::from_secs(1);
@@ -236,22 +234,4 @@ fn expiries_of_both_sides_of_a_network_partition_are_merged() {
         assert_eq!(members(&rig.call(node, &Call::get(KEY).r(1))).len(), 3);
         assert_eq!(names(&mut rig, node), "persists rewritten stays");
     }
-}
-
-#[test]
-fn a_member_without_the_feature_makes_expiries_unsupported() {
-    let mut rig = rig(3);
-    let older: FeatureSet = Feature::ALL.into_iter().filter(|it| *it != Feature::FieldExpiry).collect();
-    for node in [A, B, C] {
-        let mut view = (**rig.nodes[node].view.as_ref().unwrap()).clone();
-        (view.on, view.members[C].features) = (older, older);
-        rig.input(node, b"view", |shard, now, out| shard.handle(now, ShardInput::View(Arc::new(view)), out));
-    }
-    // A restarted member gets 30 seconds to announce its features.
-    rig.run_for(SECOND * 31);
-    let fill = Box::new(MutationOp::Fields(FieldChange::fill(Vec::new())));
-    for call in [set("a", None), hash(MutationOp::IfVersion { version: None, change: fill })] {
-        assert_eq!(rig.call(A, &call).status, Status::Unsupported);
-    }
-    assert_written(&rig.call(A, &hash(MutationOp::AddTo { name: b"a", amount: 1 })));
 }

@@ -100,7 +100,6 @@ fn only_a_client_that_reads_pages_gets_a_header_in_place_of_the_value() {
     let get = Call::get("k").within(SPACE);
     assert_eq!(members(&rig.call(B, &get)), names(0..20_000));
     assert!(crate::value::large::is_large(&rig.call(B, &get.reads_pages()).value.unwrap()));
-    assert_eq!(rig.stats(B).old_client_headers, 0);
 }
 
 #[test]

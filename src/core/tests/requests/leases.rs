@@ -5,7 +5,6 @@
 
 use super::carried_votes::number;
 use super::mutations::{add, edit, include};
-use crate::features::{Feature, FeatureSet};
 use crate::id::TransactionId;
 use crate::limits::LEASE;
 use crate::namespace::{Namespace, Reads};
@@ -36,7 +35,7 @@ fn put(value: &str) -> Call {
 
 /// All owners have "old" under "k", and no node has a lease.
 fn written_in(config: RigConfig) -> Rig {
-    let namespaces = vec![Namespace::new(SPACE).with_reads(Reads::Leased)];
+    let namespaces = vec![Namespace { reads: Reads::Leased, ..Namespace::new(SPACE) }];
     let mut rig = Rig::new(RigConfig { nodes: 4, namespaces, ..config });
     rig.relayout(&[A, B, C]);
     rig.run_for(Duration::from_secs(10));
@@ -178,15 +177,6 @@ fn a_node_with_few_reads_asks_for_no_lease() {
     assert!(messages.replace(0) > 0);
     rig.run_for(Duration::from_secs(2));
     assert_eq!(messages.get(), 0, "renewals stop with the reads");
-}
-
-#[test]
-fn there_are_no_leases_while_a_member_does_not_know_them() {
-    let older = Feature::ALL.into_iter().filter(|it| *it != Feature::ReadLeases).collect::<FeatureSet>();
-    let mut rig = written_in(RigConfig { features: older, known: older, ..RigConfig::default() });
-    let messages = count(&mut rig, |it| matches!(it, PeerMessage::Lease { .. }));
-    repeat(&mut rig, &[C], &get("k"), 300);
-    assert_eq!((messages.get(), rig.stats(C).leased_reads), (0, 0));
 }
 
 #[test]

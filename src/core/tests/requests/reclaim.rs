@@ -1,7 +1,6 @@
 //! Expired hash fields and acknowledged stream entries give their memory back without a client's edit.
 
 use super::mutations::{answered, edit};
-use crate::features::Feature;
 use crate::namespace::{Eviction, Namespace};
 use crate::testing::{Call, CallResult, Rig, RigConfig};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
@@ -70,15 +69,6 @@ fn reclaiming_keeps_the_time_of_the_last_write() {
     }
 }
 
-#[test]
-fn nothing_is_reclaimed_while_a_member_does_not_know_the_mutation() {
-    let features = Feature::ALL.into_iter().filter(|feature| *feature != Feature::Reclaim).collect();
-    let mut rig = rig_with(RigConfig { features, known: features, ..RigConfig::default() }, without_eviction());
-    fill_hashes(&mut rig, 1);
-    rig.run_for(SECOND * 45);
-    assert!(rig.stats(A).unevictable_bytes > MEMORY / 2 && rig.stats(A).errors == 0);
-}
-
 fn stream(change: StreamChange<'_>) -> Call {
     edit("tasks", Kind::Stream, MutationOp::Stream(change)).within(SPACE)
 }
@@ -121,7 +111,7 @@ fn ids(rig: &mut Rig, most: u64) -> Vec<StreamId> {
 #[test]
 fn a_queue_that_never_trims_runs_on_and_keeps_its_pending_entries() {
     let with_quota = Namespace { memory_max: Some(1 << 20), ..Namespace::new(SPACE) };
-    for namespace in [Namespace::new(SPACE), with_quota, without_eviction().with_trim_acked(true)] {
+    for namespace in [Namespace::new(SPACE), with_quota, Namespace { trim_acked: true, ..without_eviction() }] {
         let mut rig = rig_with(RigConfig::default(), namespace.clone());
         create_group(&mut rig, "workers");
         let pending = deliver(&mut rig, "workers").unwrap();
@@ -132,7 +122,7 @@ fn a_queue_that_never_trims_runs_on_and_keeps_its_pending_entries() {
 
 #[test]
 fn entries_stay_for_a_group_that_has_not_read_them() {
-    let mut rig = rig_with(RigConfig::default(), without_eviction().with_trim_acked(true));
+    let mut rig = rig_with(RigConfig::default(), Namespace { trim_acked: true, ..without_eviction() });
     ["workers", "auditors"].into_iter().for_each(|group| create_group(&mut rig, group));
     let first = deliver(&mut rig, "workers").unwrap();
     answered(&rig.call(A, &stream(StreamChange::Group(b"workers", GroupChange::Confirm(vec![first])))));

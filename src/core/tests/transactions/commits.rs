@@ -2,19 +2,15 @@
 
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
-use crate::features::{Feature, FeatureSet};
 use crate::id::ActorId;
-use crate::input::ShardInput;
 use crate::namespace::{Ack, Eviction, Mode, Namespace};
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, edit, include, members, push};
 use crate::tests::schedules::{A, B, C, GHOST, MILLI, assert_written};
-use crate::transaction::step::Step;
 use crate::transaction::{Abort, Access, Verdict};
 use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, Pairs, PutCondition, Start};
 use crate::wire::client::{Status, Ttl};
 use crate::wire::peer::PeerMessage;
-use std::{sync::Arc, time::Duration};
 
 fn insert(member: &str) -> MutationOp<'_> {
     MutationOp::Put { pairs: Pairs::one(member.as_bytes(), b""), only: PutCondition::default() }
@@ -274,30 +270,6 @@ fn commits_aborts_and_edits_share_one_run() {
 }
 
 #[test]
-fn a_member_without_the_feature_makes_steps_unsupported() {
-    let mut rig = rig();
-    let mut sender = Sender::new(&mut rig, A);
-    sender.add(&mut rig, "a", 1);
-    sender.add(&mut rig, "b", 1);
-    let older: FeatureSet = Feature::ALL.into_iter().filter(|it| *it != Feature::Transactions).collect();
-    for node in [A, B, C] {
-        let mut view = (**rig.nodes[node].view.as_ref().unwrap()).clone();
-        (view.on, view.members[C].features) = (older, older);
-        rig.input(node, b"view", |shard, now, out| shard.handle(now, ShardInput::View(Arc::new(view)), out));
-    }
-    // A restarted member gets 30 seconds to announce its features.
-    rig.run_for(Duration::from_secs(31));
-    assert_eq!(sender.commit(&mut rig), Err(Abort::Failed(Status::Unsupported)));
-    for wants_value in [false, true] {
-        let peek = Call::step("a", &Step::Peek { wants_value }.encode());
-        assert_eq!(rig.call(B, &peek).status, Status::Unsupported);
-        assert_eq!(rig.answer_now(B, &peek, true), None);
-    }
-    assert_eq!(locks_and_logs(&mut rig), (0, 0));
-    assert_written(&rig.call(A, &add("a", 1)));
-}
-
-#[test]
 fn a_delta_outside_a_transaction_and_an_unknown_step_are_refused() {
     let delta = Delta {
         derived: None,
@@ -319,20 +291,6 @@ fn a_delta_outside_a_transaction_and_an_unknown_step_are_refused() {
         assert_eq!(rig.call(A, &Call::step("k", &[200])).status, Status::Unsupported);
         assert_eq!(read(&mut rig, &["k"]), "1");
     }
-}
-
-#[test]
-fn an_effect_above_a_frame_is_refused_before_the_log_while_it_cannot_have_parts() {
-    let large = Namespace { n: 1, r: 1, w: 1, value_max: 2 << 20, ..Namespace::new("large") };
-    let config = RigConfig { nodes: 1, n: 1, memory: 256 << 20, namespaces: vec![large], ..RigConfig::default() };
-    let mut rig = Rig::new(config);
-    let mut sender = Sender::within(&mut rig, A, "large");
-    sender.put(&mut rig, "other", "1");
-    for member in 0..9 {
-        sender.edit(&mut rig, "set", Kind::Set, insert(&format!("{member}{}", "x".repeat(1 << 20))));
-    }
-    assert_eq!(sender.commit(&mut rig), Err(Abort::TooLarge));
-    assert_eq!((locks_and_logs(&mut rig), rig.stats(A).entries), ((0, 0), 0));
 }
 
 /// The first two owners of the key "k" in the namespace "strict" have evicted it. The last one has an older value.

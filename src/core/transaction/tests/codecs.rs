@@ -132,7 +132,7 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         write_quorum: 3,
         is_durable: true,
         flushed: Hlc(4),
-        large_from: Some(5),
+        large_from: 5,
     };
     let bare = KeyState {
         now: Wall(5),

@@ -25,7 +25,7 @@ const RULES: Rules = Rules {
     write_quorum: 2,
     is_durable: false,
     flushed: Hlc(0),
-    large_from: None,
+    large_from: u32::MAX,
 };
 
 /// An effect, with the entry that its grant found and the entry that it gives there.

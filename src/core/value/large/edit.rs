@@ -203,7 +203,7 @@ impl Setting<'_> {
         if let MutationOp::Delta(delta) = change {
             return Ok((MutationResult::Names { added: 0, changed: delta.changes.len() as u64 }, edits_of(delta)));
         }
-        // The `backup` of 0.1.2 sends this query for each hash that it has read as a flat value.
+        // The answer must fit one frame.
         if large.bytes() > u64::from(crate::limits::VALUE_BYTES_MAX) && *change == MutationOp::Query(Query::Fields) {
             return Err(Rejection::TooLarge);
         }

@@ -83,8 +83,6 @@ pub(crate) struct Large {
     flat_bytes: u64,
     /// An upper bound of the size of one name with its values.
     largest: usize,
-    /// The number of names with a merge state.
-    merge_states: usize,
 }
 
 /// New values for some names, and the header that they result in.
@@ -110,7 +108,7 @@ impl Large {
     fn empty(head: Head, key: &[u8], heap: &Heap) -> Self {
         let hash_key = *blake3::hash(key).as_bytes();
         let (names, index) = (BTree::new(heap, Some(hash_key)), BTree::new(heap, None));
-        Self { head: Head { elements: 0, ..head }, names, index, hash_key, flat_bytes: 0, largest: 0, merge_states: 0 }
+        Self { head: Head { elements: 0, ..head }, names, index, hash_key, flat_bytes: 0, largest: 0 }
     }
 
     /// The same collection as a flat value.
@@ -174,11 +172,6 @@ impl Large {
         self.largest
     }
 
-    /// Whether an element has a merge state.
-    pub(crate) fn has_merge_state(&self) -> bool {
-        self.merge_states > 0
-    }
-
     /// Whether `value` is the header of exactly this state.
     pub(crate) fn has_header(&self, value: &[u8]) -> bool {
         Header::decode(value).is_some_and(|header| header.head.covers(&self.head) && self.head.covers(&header.head))
@@ -230,9 +223,7 @@ impl Large {
             return;
         }
         let (gone, new) = (self.index_key(key, old), self.index_key(key, packed));
-        let had_state = self.merge_states > 0 && packed::has_merge_state(old);
         self.flat_bytes = self.flat_bytes - packed::flat_bytes(name, old) + packed::flat_bytes(name, packed);
-        self.merge_states = self.merge_states + usize::from(packed::has_merge_state(packed)) - usize::from(had_state);
         self.largest = self.largest.max(key.len() + packed.len());
         if gone != new {
             gone.into_iter().for_each(|key| self.index.set(&key, None));

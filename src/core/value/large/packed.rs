@@ -98,11 +98,6 @@ pub(super) fn pack_siblings(siblings: &[Element<'_>], out: &mut Vec<u8>) {
     siblings.iter().rev().for_each(|element| Value::of(element).pack(out));
 }
 
-/// Whether a value of the name has a merge state.
-pub(super) fn has_merge_state(packed: &[u8]) -> bool {
-    values(packed).any(|value| !value.state.is_empty())
-}
-
 /// The value that reads return.
 pub(in crate::value) fn newest(packed: &[u8]) -> Option<Value<'_>> {
     values(packed).next()

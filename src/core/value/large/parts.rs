@@ -13,7 +13,7 @@ use crate::version::Version;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A query that nodes with the feature `large-collections` answer, for flat values too.
+/// A query for a part of a collection. Flat values answer it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartQuery<'a> {
     /// The next elements of a scan, as a [`Page`]. A flat value is one page.

@@ -37,7 +37,7 @@ impl SnapshotId {
     }
 }
 
-/// A step of a read. An older owner refuses it as `Unsupported`.
+/// A step of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotQuery<'a> {
     /// Takes a snapshot for this reader. The result is a `Page` whose `next` is the `SnapshotId`. A flat value needs no

@@ -34,7 +34,7 @@ pub(crate) fn has_merge_state(value: &[u8]) -> bool {
     Kind::of_value(value).is_some() && value[FLAGS_AT] & HAS_MERGE_STATE != 0
 }
 
-/// Whether only nodes with the feature `merge-rules` can decode a flat value.
+/// Whether a flat value has a form that only the merge rules write.
 #[inline]
 pub(crate) fn needs_merge_rules(value: &[u8]) -> bool {
     Kind::of_value(value) == Some(Kind::String) || has_merge_state(value)

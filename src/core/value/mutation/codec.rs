@@ -1,7 +1,6 @@
 //! Encodes mutations and their results. Integers are big-endian; names and values are length-prefixed.
 
 use super::{Draw, Mutation, MutationOp, MutationResult, PutCondition};
-use crate::features::Feature;
 use crate::scratch::Scratch;
 use crate::value::crdt::{Kind, Reader};
 use crate::value::delta::Delta;
@@ -9,9 +8,8 @@ use crate::value::field_expiry::FieldChange;
 use crate::value::hyperloglog::Registers;
 use crate::value::large::PartQuery;
 use crate::value::list::ListChange;
-use crate::value::query::{EXPIRIES, FIELDS, PART, Query};
-use crate::value::stream::{ENTRIES_READ, Refusal, State, StreamChange, StreamId};
-use crate::version::Version;
+use crate::value::query::Query;
+use crate::value::stream::{Refusal, State, StreamChange, StreamId};
 
 /// The tag of `MutationOp::Query`.
 const QUERY: u8 = 9;
@@ -51,22 +49,6 @@ pub(crate) fn is_for_collection(mutation: &[u8]) -> bool {
 /// Whether an encoded mutation is a delta.
 pub(crate) fn is_delta(mutation: &[u8]) -> bool {
     mutation.get(1) == Some(&DELTA)
-}
-
-/// The feature that nodes need to run an encoded mutation.
-pub fn feature_of(mutation: &[u8]) -> Feature {
-    let operation = match mutation {
-        [_, IF_VERSION, condition @ ..] => condition.get(1 + size_of::<Version>()..),
-        _ => mutation.get(1..),
-    };
-    match operation.unwrap_or_default() {
-        [RECLAIM, ..] => Feature::Reclaim,
-        [QUERY, PART, ..] => Feature::LargeCollections,
-        [STREAM, ENTRIES_READ, ..] => Feature::ExactTimes,
-        _ if mutation.first() == Some(&Kind::Stream.byte()) => Feature::Streams,
-        [FIELD_CHANGE, ..] | [QUERY, EXPIRIES | FIELDS, ..] => Feature::FieldExpiry,
-        _ => Feature::TypedValues,
-    }
 }
 
 impl<'a> MutationOp<'a> {

@@ -36,11 +36,6 @@ pub enum Trim {
     Length(u64),
     /// `MINID`: all entries below this id.
     Below(StreamId),
-    /// A quarter of the entries, because the stream has reached its size limit.
-    Quarter {
-        /// Only entries that all groups have acknowledged.
-        spent: bool,
-    },
 }
 
 /// A mutation of a stream.
@@ -208,16 +203,6 @@ impl Trim {
                 ids.take(length.saturating_sub(usize::try_from(most).unwrap_or(usize::MAX))).collect()
             }
             Self::Below(least) => ids.take_while(|id| *id < least).collect(),
-            Self::Quarter { spent } => {
-                let groups: Vec<Group<'_>> = stream.groups().filter_map(|name| stream.group(name)).collect();
-                let needed: BTreeSet<StreamId> = groups
-                    .iter()
-                    .filter(|_| spent)
-                    .flat_map(|group| group.waiting().map(|(id, _)| id).chain(group.given().map(|(id, _)| id)))
-                    .collect();
-                let quarter = if spent && groups.is_empty() { 0 } else { stream.len() / 4 + 1 };
-                ids.filter(|id| Some(*id) != new && !needed.contains(id)).take(quarter).collect()
-            }
         }
     }
 }

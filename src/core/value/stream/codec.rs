@@ -51,7 +51,6 @@ impl Trim {
                 out.push(2);
                 id(out, least);
             }
-            Self::Quarter { spent } => out.extend_from_slice(&[3, u8::from(spent)]),
         }
     }
 
@@ -59,7 +58,8 @@ impl Trim {
         match rest.u8()? {
             1 => rest.u64().map(Self::Length),
             2 => read_id(rest).map(Self::Below),
-            3 => rest.u8().map(|spent| Self::Quarter { spent: spent == 1 }),
+            // Clients of 0.1.4 repeat an entry that was too large with this trim. It fails again, and removes nothing.
+            3 => rest.u8().map(|_| Self::Length(u64::MAX)),
             _ => None,
         }
     }

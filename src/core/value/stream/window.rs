@@ -100,8 +100,6 @@ fn trimmed(stream: &Large, trim: Trim, new: Option<StreamId>) -> usize {
         Trim::Below(least) => {
             stream.ranks(&[ENTRY], &entry_name(least)).len() + usize::from(new.is_some_and(|id| id < least))
         }
-        // A large stream is never full.
-        Trim::Quarter { .. } => 0,
     }
 }
 

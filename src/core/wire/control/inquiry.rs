@@ -1,7 +1,7 @@
 //! Inquiries: questions that a node passes on to the program that runs it, such as `meshwork serve`.
 //!
 //! A question and its answer are opaque to the node. A client sends the question in a `Control` frame, and gets the
-//! answer as the value of a `Reply`. An older node answers `Unsupported`, and so does a node without such a program.
+//! answer as the value of a `Reply`. A node without such a program answers `Unsupported`.
 
 use crate::serde_bytes_vec;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //!
 //! Before a conditional write, the deciding node reads R copies. If the client runs in the process of another owner,
 //! the request carries that owner's version of the key, or "absent". The deciding node counts it as a vote
-//! (`coordinator::local::votes`), and asks one owner fewer. Older nodes ignore the field, and ask as usual.
+//! (`coordinator::local::votes`), and asks one owner fewer.
 
 use crate::wire::frame::{DecodeError, Decoder};
 use crate::{

@@ -6,16 +6,15 @@ use crate::commands::split_key;
 use crate::commands::streams::outline::{Outline, PendingFilter, Wanted, outline};
 use crate::commands::streams::{change, count, end, entry, exactly, id_of};
 use crate::exec::context::Context;
-use crate::exec::mutation::{try_mutate, unexpected_reply};
+use crate::exec::mutation::unexpected_reply;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::ErrorKind;
 use meshwork_core::{
     time::Wall,
     value::{
-        Kind, MutationOp, MutationResult, StreamChange, StreamId,
+        MutationResult, StreamChange, StreamId,
         stream::{Claim, Consumer, Extent, Group, GroupChange, PendingEntry, Refusal, Which},
     },
 };
@@ -211,14 +210,6 @@ fn entries_read(options: &[Bytes]) -> Result<Option<u64>, Reply> {
     }
 }
 
-/// Sets the read counter of a group. A mesh with older nodes has no such counters.
-async fn set_entries_read(ctx: &Context<'_>, key: &Bytes, group: &[u8], count: u64) -> Result<(), Reply> {
-    match try_mutate(ctx, key, Kind::Stream, MutationOp::Stream(StreamChange::EntriesRead(group, count))).await {
-        Err(error) if *error.kind() != ErrorKind::Unsupported => Err(errors::from_mesh(&error)),
-        Ok(_) | Err(_) => Ok(()),
-    }
-}
-
 /// `XGROUP subcommand key group …`
 async fn xgroup(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     let [subcommand, key, group, rest @ ..] = arguments else {
@@ -256,7 +247,7 @@ async fn xgroup(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> 
     let answers_ok = matches!(does, GroupChange::Create { .. } | GroupChange::Set(_));
     match change(ctx, key, StreamChange::Group(group, does)).await? {
         MutationResult::Number(_) if let Some(count) = read => {
-            set_entries_read(ctx, key, group, count).await.map(|()| Reply::OK)
+            change(ctx, key, StreamChange::EntriesRead(group, count)).await.map(|_| Reply::OK)
         }
         MutationResult::Number(_) if answers_ok => Ok(Reply::OK),
         MutationResult::Number(number) => Ok(Reply::Integer(number)),

@@ -10,14 +10,13 @@ use crate::commands::events::{EventClass, EventOn};
 use crate::commands::row::{Command, FIRST_KEY, Reads, WriteOrder, handler};
 use crate::commands::split_key;
 use crate::exec::context::Context;
-use crate::exec::mutation::{mutate, query, try_mutate, unexpected_reply};
+use crate::exec::mutation::{mutate, query, unexpected_reply};
 use crate::exec::read_batches::Footprint;
 use crate::exec::reply_builder::ReplyBuilder;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::{Error, ErrorKind};
 use meshwork_core::value::{
     Kind, MutationOp, MutationResult, Query, StreamChange, StreamId,
     stream::{NewId, Refusal, State, StreamQuery, Trim, fields},
@@ -274,27 +273,8 @@ async fn xadd(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         Some(trim) => Some(Box::pin(trim.bounded(ctx, key, 1)).await?),
         None => None,
     };
-    let fields: Vec<&[u8]> = fields.iter().map(|field| &**field).collect();
-    let add = |trim| {
-        let change = MutationOp::Stream(StreamChange::Add { id, present, trim, fields: fields.clone() });
-        try_mutate(ctx, key, Kind::Stream, change)
-    };
-    let is_full =
-        |added: &Result<MutationResult, Error>| matches!(added, Err(error) if *error.kind() == ErrorKind::TooLarge);
-    let mut added = add(trim).await;
-    // A stream is full only until `upgrade finalize` allows large collections. The write of a watched key has one
-    // attempt.
-    if is_full(&added) && ctx.expected.is_none() {
-        let _lock = ctx.lock_key(key).await;
-        // Another client may have trimmed the stream.
-        added = add(trim).await;
-        if is_full(&added) {
-            // Drop up to the oldest quarter. Without a trim option, drop only entries that all groups have
-            // acknowledged.
-            added = add(Some(Trim::Quarter { spent: trim.is_none() })).await;
-        }
-    }
-    let added = added.map_err(|error| errors::from_mesh(&error));
+    let add = StreamChange::Add { id, present, trim, fields: fields.iter().map(|field| &**field).collect() };
+    let added = mutate(ctx, key, Kind::Stream, MutationOp::Stream(add)).await;
     // Wake after an error too, because the write may have been applied.
     ctx.wake(key);
     match added? {

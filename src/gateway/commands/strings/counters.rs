@@ -3,13 +3,13 @@
 use crate::commands::events::{EventClass, EventOn};
 use crate::commands::row::{Command, FIRST_KEY, KeyCommand, Reads, handler};
 use crate::exec::context::{Change, Context, Expiry};
-use crate::exec::mutation::{string, try_mutate};
+use crate::exec::mutation::{mutate, string};
 use crate::exec::single_op::SingleOp;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::{Entry, ErrorKind};
+use meshwork_client::Entry;
 use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::value::{self, Kind, MutationResult};
 
@@ -70,26 +70,7 @@ pub(crate) fn increment(amount: i64) -> SingleOp<'static> {
 /// Adds to a counter. Each caller gets a distinct result while there is no fault.
 pub(crate) async fn add(ctx: &Context<'_>, key: &Bytes, amount: i64) -> Result<Reply, Reply> {
     let SingleOp { kind, op, to_reply } = increment(amount);
-    match try_mutate(ctx, key, kind, op).await {
-        Ok(answer) => to_reply(answer),
-        // This case is rare and its future is large, so it is boxed.
-        Err(error) if *error.kind() == ErrorKind::Unsupported => Box::pin(add_to_text(ctx, key, amount)).await,
-        Err(error) => Err(errors::from_mesh(&error)),
-    }
-}
-
-/// Adds to a number that is stored as text. This is the fallback while some nodes do not support counters. After
-/// a network partition, the newer of the two values wins.
-async fn add_to_text(ctx: &Context<'_>, key: &Bytes, amount: i64) -> Result<Reply, Reply> {
-    let decide = |entry: Option<&Entry>| {
-        let before = match string(entry)? {
-            Some(value) => number(value).ok_or_else(errors::not_an_integer)?,
-            None => 0,
-        };
-        let after = before.checked_add(amount).ok_or_else(|| Reply::err("increment or decrement would overflow"))?;
-        Ok((Change::Write(after.to_string().into(), Expiry::Keep), Reply::Integer(after)))
-    };
-    ctx.read_modify_write(key, decide).await
+    to_reply(mutate(ctx, key, kind, op).await?)
 }
 
 /// Parses the amount of `INCRBY`, or of `DECRBY` if `down`.

@@ -142,7 +142,7 @@ impl History {
         self.note_joined(other.joined.iter().map(|(endpoint, number)| (*endpoint, *number)));
     }
 
-    /// The indexes of the listers in a table. An older master lists its own slots, so beside it all masters do.
+    /// The indexes of the listers in a table. While the process of a master is unknown, each lists its own slots.
     pub(super) fn listers(&self, table: &[Identity]) -> Vec<usize> {
         let rank = |it: &Identity| Some((self.endpoints.last(it.endpoint), self.processes.last(it.process?)));
         let best = table.iter().map(rank).min().flatten();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn beside_an_older_master_each_lists_its_slots() {
+    fn beside_a_master_of_an_unknown_process_each_lists_its_slots() {
         let mut mixed = table(&[1, 2, 3]);
         mixed[1].process = None;
         assert_eq!(after(&[&[1]]).listers(&mixed), [0, 1, 2]);

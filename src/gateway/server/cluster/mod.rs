@@ -257,8 +257,7 @@ impl Cluster {
         own.map_or(Drain::Unknown, |own| if is_drained(own) { Drain::Drained } else { Drain::Serving })
     }
 
-    /// Each part has a message of its own, because older nodes accept only an address. The address comes last, so that
-    /// a gateway enters a table with all its parts.
+    /// Each part has a message of its own. The address comes last, so that a gateway enters a table with all its parts.
     fn send_announcement(&self, broker: &Broker, table: u64) {
         let message: Vec<u8> = {
             let state = self.lock();

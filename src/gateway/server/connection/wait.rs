@@ -39,10 +39,10 @@ impl Connection {
         match settings.map(|settings| settings.ack) {
             None => errors::loading(),
             Some(Ack::Fsync) => Reply::Array(self.acknowledged().await.map(Reply::Integer).into()),
-            Some(Ack::Mem | Ack::Log) if numbers[0] > 0 => Reply::err(
+            Some(_) if numbers[0] > 0 => Reply::err(
                 "WAITAOF cannot be used when numlocal is set but writes are not synced: use a namespace with --ack fsync",
             ),
-            Some(Ack::Mem | Ack::Log) => Reply::Array(vec![Reply::Integer(0); 2]),
+            Some(_) => Reply::Array(vec![Reply::Integer(0); 2]),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use super::commit_window::{CommitTimer, CommitWindows};
 use super::session::{Attempt, Interrupt, Notice, Session};
-use super::{Job, JobKind, Outcome, Transactions};
+use super::{Job, Outcome, Transactions};
 use crate::exec::drafts::{Drafts, Memory, without_effect};
 use crate::exec::reply_budget::Account;
 use crate::pubsub;
@@ -45,8 +45,6 @@ enum Setback {
         is_of_one_key: bool,
     },
     Unknown(Reply),
-    /// Not all members know transactions.
-    Unsupported,
 }
 
 impl Setback {
@@ -68,10 +66,7 @@ fn argument_bytes(jobs: &[&Job]) -> usize {
 }
 
 fn failed(error: Error) -> Setback {
-    use ErrorKind::{Invalid, NoSuchNamespace, OutOfMemory, TooLarge, Unsupported};
-    if *error.kind() == Unsupported {
-        return Setback::Unsupported;
-    }
+    use ErrorKind::{Invalid, NoSuchNamespace, OutOfMemory, TooLarge};
     let is_of_one_key = matches!(error.kind(), OutOfMemory | TooLarge | Invalid | NoSuchNamespace);
     Setback::Failed { reply: errors::from_mesh(&without_effect(error)), is_of_one_key }
 }
@@ -118,15 +113,6 @@ impl Transactions {
                     outcomes.extend(jobs.iter().map(|_| Outcome::Failed(reply.clone())))
                 }
                 Err(Setback::Unknown(reply)) => outcomes.extend(jobs.iter().map(|_| Outcome::Unknown(reply.clone()))),
-                Err(Setback::Unsupported) => {
-                    for job in jobs {
-                        if job.forwarded.is_some() {
-                            outcomes.push(Outcome::Returned);
-                            return outcomes;
-                        }
-                        outcomes.push(Box::pin(self.run_directly(job)).await);
-                    }
-                }
             }
         }
         outcomes
@@ -160,7 +146,7 @@ impl Transactions {
     /// Runs jobs as one transaction, until an attempt commits. Cuts off the jobs that are left for later.
     async fn commit_together(&self, jobs: &mut &[&Job], timer: Option<&CommitTimer>) -> Result<Vec<Outcome>, Setback> {
         let ((account, memory), (nonce, process)) = (self.account(jobs), self.random_numbers());
-        let transaction = Transaction::new(self.host.wall(), nonce, process).with_limits(self.limits());
+        let transaction = Transaction::new(self.host.wall(), nonce, process);
         let mut drafts = Drafts::new(transaction, &self.host, &memory);
         let committed = self.attempt_until_committed(jobs, &mut drafts, &account, &memory, timer).await;
         drafts.end().await;
@@ -178,8 +164,7 @@ impl Transactions {
         self.open_named_keys(jobs, drafts, account).await?;
         let (spent, mut deadline) = (vec![Cell::new(Duration::ZERO); jobs.len()], None);
         loop {
-            let attempt =
-                Attempt { transactions: self, drafts: Some(drafts), account, memory, is_alone: jobs.len() == 1 };
+            let attempt = Attempt { transactions: self, drafts, account, memory, is_alone: jobs.len() == 1 };
             let ran = run_attempt(attempt, jobs, &spent).await;
             let timeout = u64::try_from(jobs[0].timeout.as_millis()).unwrap_or(u64::MAX);
             let deadline = *deadline.get_or_insert_with(|| self.host.millis().saturating_add(timeout));
@@ -243,37 +228,6 @@ impl Transactions {
         Ok(())
     }
 
-    /// Runs a job without drafts. It begins again if its first write finds that a key has changed since its read.
-    async fn run_directly(&self, job: &Job) -> Outcome {
-        if job.kind == JobKind::Pipeline {
-            return Outcome::Failed(Reply::err("not all nodes know transactions"));
-        }
-        let ((account, memory), spent) = (self.account(&[job]), Cell::new(Duration::ZERO));
-        let (attempt, begun) = (
-            Attempt { transactions: self, drafts: None, account: &account, memory: &memory, is_alone: true },
-            Instant::now(),
-        );
-        loop {
-            let mut session = Session::new(attempt, job, &spent);
-            let outcome = match session.run().await {
-                Ok(outcome) => outcome,
-                Err(Interrupt::Conflict) if begun.elapsed() < job.timeout => {
-                    memory.restart();
-                    continue;
-                }
-                Err(Interrupt::Abort { reply, .. }) => Outcome::Failed(reply),
-                Err(Interrupt::Leave { .. }) => unreachable!("it runs alone, at its client's gateway"),
-                Err(Interrupt::Conflict) => {
-                    return Outcome::Failed(Reply::Error(
-                        "OVERLOADED other clients changed this key first: retry".to_owned(),
-                    ));
-                }
-            };
-            self.send_notices(session.into_notices()).await;
-            return outcome;
-        }
-    }
-
     fn wake_blocked_clients(&self, drafts: &Drafts<'_>) {
         if self.shared.blocked.is_empty() {
             return;
@@ -331,8 +285,7 @@ fn setback_of(abort: Abort<Error>, timeout: Duration) -> Setback {
         }
         Abort::TooLarge => {
             let text = format!(
-                "TOOLARGE nothing was written: a transaction may write {} MiB, and only 8 MiB to one key until \
-                 `meshwork upgrade finalize`; split it",
+                "TOOLARGE nothing was written: a transaction may write {} MiB; split it",
                 EFFECTS_BYTES_MAX >> 20
             );
             (text, true)
@@ -354,14 +307,12 @@ async fn run_attempt(
         if index > 0 && begun.elapsed() > GROUP_TIME {
             break;
         }
-        attempt.drafts.inspect(|drafts| drafts.borrow().begin_program());
+        attempt.drafts.borrow().begin_program();
         let mut session = Session::new(attempt, job, spent);
         match session.run().await {
-            _ if attempt.drafts.is_some_and(Drafts::is_unsupported) => return Err(Setback::Unsupported),
             Ok(outcome) => outcomes.push(outcome),
             Err(Interrupt::Abort { reply, is_own_fault }) => return Err(Setback::Job { index, reply, is_own_fault }),
             Err(Interrupt::Leave { is_returned }) => return Err(Setback::Leaves { index, is_returned }),
-            Err(Interrupt::Conflict) => unreachable!("only direct mode has conditional writes"),
         }
         notices.append(&mut session.into_notices());
     }

@@ -10,9 +10,6 @@
 //! - `group`: the attempts and the commit of one group
 //! - `session`: runs the commands of one job in one attempt
 //! - `script`: `EVAL`, `FCALL`, `SCRIPT`, and the commands that a script calls
-//!
-//! Until all members know transactions, jobs run in *direct mode*: their commands go to the mesh one by one. Only the
-//! first write is conditional on what the job has read.
 
 mod commit_delay;
 mod commit_window;
@@ -39,7 +36,6 @@ use bytes::Bytes;
 use commit_window::CommitWindows;
 use forwarding::Forwarding;
 use meshwork_client::{Mesh, Namespace, NamespaceId};
-use meshwork_core::{features::Feature, transaction::Limits};
 use session::Notice;
 use std::{
     cell::Cell,
@@ -107,7 +103,7 @@ pub(crate) enum Outcome {
     },
     /// A watched key has changed, and nothing ran.
     WatchedKeyChanged,
-    /// Nothing was written, unless the job ran in direct mode.
+    /// Nothing was written.
     Failed(Reply),
     /// Either all or none of its writes are applied.
     Unknown(Reply),
@@ -183,8 +179,6 @@ pub(crate) struct Transactions {
     namespaces: Vec<Namespace>,
     pub(crate) host: StepHost,
     windows: CommitWindows,
-    /// Whether the feature `long-effects` is known to be on.
-    has_long_effects: Cell<bool>,
     scripts: ScriptCache,
     interpreters: Interpreters,
 }
@@ -197,7 +191,6 @@ impl Transactions {
             namespaces: (0..shared.options.databases.len()).map(|database| shared.namespace(database)).collect(),
             host: StepHost::new(&shared.mesh, has_shard),
             windows: CommitWindows::default(),
-            has_long_effects: Cell::new(false),
             scripts: ScriptCache::new(shared.mesh.clone(), state.compiled.clone(), state.compiler.clone()),
             interpreters: Interpreters::new(state.script_slots.clone()),
             shared,
@@ -223,15 +216,6 @@ impl Transactions {
         let broker = &self.shared.broker;
         let writes = broker.tracking.has_clients() || broker.events.are_wanted();
         Reports { writes, new_keys: broker.events.wants_new_keys() }
-    }
-
-    fn limits(&self) -> Limits {
-        if !self.has_long_effects.get() {
-            let status = self.shared.mesh.local_node().and_then(|node| node.status());
-            let mut on = status.iter().flat_map(|status| &status.upgrade).flat_map(|upgrade| &upgrade.on);
-            self.has_long_effects.set(on.any(|name| name == Feature::LongEffects.name()));
-        }
-        Limits { has_long_effects: self.has_long_effects.get(), ..Limits::default() }
     }
 
     /// A random number for a new transaction, and the one that all of them share.

@@ -68,7 +68,7 @@ impl Calls<'_, '_> {
         Ok(match command.handler {
             Handler::Key(KeyCommand::Script(_)) | Handler::Connection(ConnectionCommand::Script) => not_allowed(),
             _ if runs_in_job(command) => {
-                session.note_reads(command, arguments).await;
+                session.note_reads(command, arguments);
                 session.run_command(command, arguments, protocol).await?
             }
             Handler::Connection(ConnectionCommand::Time) => {
@@ -122,10 +122,6 @@ impl Commands for Calls<'_, '_> {
         let namespace = session.attempt.transactions.namespaces[session.database].id();
         let uses_keys = command.keys_of(arguments).next().is_some();
         Some(!uses_keys || session.job.rights.check(namespace, command.writes).is_ok())
-    }
-
-    fn may_repeat(&self) -> bool {
-        self.session.attempt.drafts.is_some() || !self.session.has_written
     }
 }
 
@@ -181,62 +177,52 @@ impl Session<'_> {
         let (database, notices, drafts) = (self.database, self.notices.len(), self.attempt.drafts);
         let mut calls = Calls { session: self, is_read_only, time: None, interrupt: None };
         let bytes = run.script.bytes() + arguments[1..].iter().map(Bytes::len).sum::<usize>();
-        let mut tier = match (drafts, bytes > SMALL_INPUT_BYTES) {
-            (Some(_), false) => Tier::Short,
-            (Some(_), true) => Tier::Large,
-            (None, false) => Tier::Direct,
-            (None, true) => Tier::Thread,
-        };
+        let mut tier = if bytes > SMALL_INPUT_BYTES { Tier::Large } else { Tier::Short };
         let ended = loop {
-            drafts.inspect(|drafts| drafts.borrow().set_savepoint());
+            drafts.borrow().set_savepoint();
             let ended = interpreters.run(tier, (&run, reply_max), &mut supervision, &mut calls).await;
-            if let Some(drafts) = drafts {
-                drafts.end_savepoint(!matches!(ended, Err(Halt::Outgrew(_)))).await;
-            }
+            drafts.end_savepoint(!matches!(ended, Err(Halt::Outgrew(_)))).await;
             let Err(Halt::Outgrew(next)) = ended else { break ended };
             (tier, calls.session.database, calls.interrupt) = (next, database, None);
             calls.session.notices.truncate(notices);
             supervision.restart();
         };
         // A kill may come after the last checkpoint. The script must then neither commit nor run again alone.
-        let is_killed = supervision.is_killed() && (drafts.is_some() || ended.is_err());
-        let (ended, interrupt) = (if is_killed { Err(Halt::Killed) } else { ended }, calls.interrupt);
+        let (ended, interrupt) = (if supervision.is_killed() { Err(Halt::Killed) } else { ended }, calls.interrupt);
         // `SELECT` inside a script ends with the script.
         self.database = database;
         self.spent.set(self.spent.get() + supervision.spent());
-        let outcome = if drafts.is_some() { "nothing was written" } else { "its earlier writes stay" };
         let text = match ended {
             Ok(encoded) => match reply_of(encoded) {
-                Reply::Error(text) if is_nesting_error(&text) => format!("{text} ({outcome})"),
+                Reply::Error(text) if is_nesting_error(&text) => format!("{text} (nothing was written)"),
                 reply => return Ok(reply),
             },
             Err(Halt::Killed) => {
                 let command = if run.function.is_some() { "FUNCTION" } else { "SCRIPT" };
-                format!("ERR Script killed by user with {command} KILL, and {outcome}")
+                format!("ERR Script killed by user with {command} KILL, and nothing was written")
             }
             Err(Halt::Stopped(Stop::Aborted) | Halt::NoWorker | Halt::Outgrew(_)) => match interrupt {
-                Some(Interrupt::Abort { reply: Reply::Error(text), .. }) if drafts.is_none() => {
-                    format!("{text} (this is about one command of the script; {outcome})")
-                }
                 Some(interrupt) => return Err(interrupt),
-                None => format!("ERR the script's interpreter has failed, and {outcome}: see the node's log"),
+                None => {
+                    "ERR the script's interpreter has failed, and nothing was written: see the node's log".to_owned()
+                }
             },
             Err(Halt::Timeout) if !may_be_slow => {
                 job.is_slow.set(true);
                 return Err(Interrupt::Leave { is_returned: false });
             }
             Err(Halt::Timeout) => format!(
-                "TIMEOUT the script ran for more than {} s, and {outcome}: do less in one script, or raise \
+                "TIMEOUT the script ran for more than {} s, and nothing was written: do less in one script, or raise \
                  resp.transaction_timeout",
                 timeout.as_secs_f64()
             ),
             Err(Halt::Stopped(Stop::Memory)) => format!(
-                "OOM the script needs more than {} MiB of memory, and {outcome}: do less in one script{}",
+                "OOM the script needs more than {} MiB of memory, and nothing was written: do less in one script{}",
                 shared.transactions.script_slots.memory_max(tier) >> 20,
                 if shared.transactions.script_slots.may_grow() { ", or raise memory.limit" } else { "" }
             ),
             Err(Halt::Stopped(Stop::ReplyTooLarge)) => format!(
-                "TOOLARGE the script's reply has more than {} MiB, and {outcome}: return less at a time",
+                "TOOLARGE the script's reply has more than {} MiB, and nothing was written: return less at a time",
                 reply_max >> 20
             ),
         };
@@ -247,13 +233,12 @@ impl Session<'_> {
 impl Transactions {
     /// A time in the attempt's millisecond or just after it, and later than that of the previous script. Scripts name
     /// members by `TIME`, and all scripts of a group have the same millisecond.
-    fn next_script_time(&self, drafts: Option<&Drafts<'_>>) -> Duration {
-        let now = drafts.map_or_else(|| self.host.wall(), Drafts::now);
+    fn next_script_time(&self, drafts: &Drafts<'_>) -> Duration {
         // A random offset keeps the scripts of different nodes apart.
-        let wanted = now.0 * 1_000 + self.random_numbers().0 % 1_000;
+        let wanted = drafts.now().0 * 1_000 + self.random_numbers().0 % 1_000;
         let mut last = self.shared.transactions.script_time.lock().unwrap_or_else(PoisonError::into_inner);
         let time = if last.saturating_sub(wanted) < TIME_AHEAD_MAX { wanted.max(*last + 1) } else { wanted };
-        *last = drafts.map_or(time, |drafts| drafts.borrow().script_time(time));
+        *last = drafts.borrow().script_time(time);
         Duration::from_micros(*last)
     }
 

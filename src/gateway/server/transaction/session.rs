@@ -1,4 +1,4 @@
-//! Runs the commands of one job in one attempt: on the drafts, or in direct mode on the mesh.
+//! Runs the commands of one job in one attempt, on its drafts.
 //!
 //! Each command is checked against the client's rights. A command's own error, such as `WRONGTYPE`, is its reply, and
 //! the job goes on, as in Redis. An error of the mesh aborts the job, because no library expects one between two
@@ -13,17 +13,15 @@ use crate::exec::context::Context;
 use crate::exec::drafts::{Drafts, Memory};
 use crate::exec::no_ops::NoOps;
 use crate::exec::reply_budget::Account;
-use crate::exec::watched_version::WatchedVersion;
 use crate::pubsub;
 use crate::pubsub::new_keys::NewKeys;
 use crate::resp::errors;
 use crate::resp::reply::{Protocol, REPLY_BYTES_MAX, Reply};
 use bytes::Bytes;
 use meshwork_core::transaction::Access;
-use meshwork_core::value::Version;
 use std::{
     cell::Cell,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::atomic::{AtomicU8, Ordering},
     time::Duration,
 };
@@ -35,8 +33,7 @@ const MESH_ERRORS: [&str; 6] = ["OOM ", "OVERLOADED ", "TIMEOUT ", "TOOLARGE ", 
 #[derive(Clone, Copy)]
 pub(super) struct Attempt<'a> {
     pub(super) transactions: &'a Transactions,
-    /// `None` in direct mode.
-    pub(super) drafts: Option<&'a Drafts<'a>>,
+    pub(super) drafts: &'a Drafts<'a>,
     pub(super) account: &'a Account,
     pub(super) memory: &'a Memory,
     /// Whether its group has only one job.
@@ -49,8 +46,6 @@ pub(super) enum Interrupt {
     Abort { reply: Reply, is_own_fault: bool },
     /// The job must run alone, or with `is_returned` at its client's gateway.
     Leave { is_returned: bool },
-    /// In direct mode, the first write found that its key had changed. Nothing was written.
-    Conflict,
 }
 
 impl From<Reply> for Interrupt {
@@ -85,10 +80,8 @@ pub(super) struct Session<'a> {
     pub(super) spent: &'a Cell<Duration>,
     pub(super) database: usize,
     pub(super) notices: Vec<Notice>,
-    pub(super) has_written: bool,
+    has_written: bool,
     acks: AtomicU8,
-    /// In direct mode: the versions that the job has read or watched before its first write, by database and key.
-    seen: BTreeMap<(usize, Bytes), Option<Version>>,
     /// The memory of its replies and notices.
     held: usize,
     /// The keys that scripts have read, if the job is tracked.
@@ -105,7 +98,6 @@ impl<'a> Session<'a> {
             notices: Vec::new(),
             has_written: false,
             acks: AtomicU8::new(0),
-            seen: BTreeMap::new(),
             held: 0,
             script_reads: BTreeSet::new(),
         }
@@ -131,13 +123,7 @@ impl<'a> Session<'a> {
                         .await
                 }
                 _ => match self.run_command(command, arguments, job.protocol).await {
-                    Err(Interrupt::Conflict) if !job.watches.is_empty() => return Ok(Outcome::WatchedKeyChanged),
-                    // The earlier writes of direct mode stay, so their replies must not be lost.
-                    Err(Interrupt::Abort { reply, .. })
-                        if job.kind == JobKind::Pipeline || self.attempt.drafts.is_none() =>
-                    {
-                        reply
-                    }
+                    Err(Interrupt::Abort { reply, .. }) if job.kind == JobKind::Pipeline => reply,
                     reply => reply?,
                 },
             };
@@ -171,46 +157,23 @@ impl<'a> Session<'a> {
 
     /// Whether each watched key has the version that the client saw. A write of an earlier job of the group is a
     /// change.
-    async fn are_watched_keys_unchanged(&mut self) -> Result<bool, Reply> {
+    async fn are_watched_keys_unchanged(&self) -> Result<bool, Reply> {
         for (database, key, watched) in self.job.watches.all() {
-            let is_unchanged = match self.attempt.drafts {
-                Some(drafts) => {
-                    let namespace = &self.attempt.transactions.namespaces[database];
-                    let compare = drafts.with(namespace, key, Access::Metadata, |it| {
-                        Ok(!it.is_changed() && it.version() == watched.version && !it.has_lost_a_field(watched.since))
-                    });
-                    compare.await.map_err(|error| errors::from_mesh(&error))?
-                }
-                None => self.note_version(database, key).await? == watched.version,
-            };
-            if !is_unchanged {
+            let namespace = &self.attempt.transactions.namespaces[database];
+            let is_unchanged = self.attempt.drafts.with(namespace, key, Access::Metadata, |it| {
+                Ok(!it.is_changed() && it.version() == watched.version && !it.has_lost_a_field(watched.since))
+            });
+            if !is_unchanged.await.map_err(|error| errors::from_mesh(&error))? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// In direct mode: reads the version of a key, for the condition of the first write.
-    async fn note_version(&mut self, database: usize, key: &Bytes) -> Result<Option<Version>, Reply> {
-        if let Some(version) = self.seen.get(&(database, key.clone())) {
-            return Ok(*version);
-        }
-        let entry = Box::pin(self.attempt.transactions.namespaces[database].get_entry(key).into_future()).await;
-        let version = entry.map_err(|error| errors::from_mesh(&error))?.map(|entry| entry.version);
-        self.seen.insert((database, key.clone()), version);
-        Ok(version)
-    }
-
-    /// Notes the keys that a script is about to read. In direct mode, reads their versions until the first write.
-    pub(super) async fn note_reads(&mut self, command: &Command, arguments: &[Bytes]) {
-        for key in command.keys_of(arguments).filter(|_| !command.writes) {
-            if self.job.is_tracked {
-                self.script_reads.insert((self.database, key.clone()));
-            }
-            if self.attempt.drafts.is_none() && !self.has_written {
-                // The command meets the same error.
-                let _ = self.note_version(self.database, key).await;
-            }
+    /// Notes the keys that a script is about to read.
+    pub(super) fn note_reads(&mut self, command: &Command, arguments: &[Bytes]) {
+        if self.job.is_tracked && !command.writes {
+            self.script_reads.extend(command.keys_of(arguments).map(|key| (self.database, key.clone())));
         }
     }
 
@@ -267,21 +230,15 @@ impl<'a> Session<'a> {
         }
         // Wait here if the memory that the attempt has taken is short.
         drop(account.reserve(0).await);
-        let expected =
-            command.keys_of(arguments).next().filter(|_| command.writes && !self.has_written).and_then(|key| {
-                let version = self.seen.get(&(self.database, key.clone()))?;
-                Some(WatchedVersion::new(key.clone(), *version))
-            });
         let reports = self.job.forwarded.map_or_else(|| self.attempt.transactions.reports(), |(reports, _)| reports);
         let no_ops = (command.writes && reports.writes).then(NoOps::default);
         let ctx = Context {
             shard_port: None,
             namespace,
-            drafts,
+            drafts: Some(drafts),
             locks: &shared.locks,
             blocked: &shared.blocked,
             acks: &self.acks,
-            expected: expected.as_ref(),
             no_ops: no_ops.as_ref(),
             account,
             protocol,
@@ -305,13 +262,10 @@ impl<'a> Session<'a> {
             }
             Handler::Connection(_) => unreachable!("a job does not run {}", command.name),
         };
-        if expected.as_ref().is_some_and(WatchedVersion::is_lost) {
-            return Err(Interrupt::Conflict);
-        }
         let created = new_keys.after(&ctx).await;
         self.has_written |= command.writes;
         if let Some(no_ops) = no_ops {
-            let is_unwritten = |key: &&Bytes| drafts.is_some_and(|it| !it.has_written(namespace.id(), key));
+            let is_unwritten = |key: &&Bytes| !drafts.has_written(namespace.id(), key);
             command.keys_of(arguments).filter(is_unwritten).for_each(|key| no_ops.record(key, false));
             let bytes = arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
             self.hold(size_of::<Notice>() + bytes + reply.memory())?;

@@ -1,9 +1,8 @@
 //! Encryption of the store: `cipher` seals its records, and `rewrite` converts a plain store. This file decides when
 //! the store's thread rewraps the data key, and when it rewrites.
 //!
-//! A new store is encrypted from its first record. A plain store stays plain until the feature `encrypted-store` is on,
-//! because the node may still be rolled back to a version that cannot read an encrypted one. A failed rewrite leaves
-//! the plain store as it is, and is retried with exponential backoff.
+//! A new store is encrypted from its first record. A failed rewrite leaves the plain store as it is, and is retried
+//! with exponential backoff.
 
 mod cipher;
 mod rewrite;
@@ -122,35 +121,26 @@ impl StoreEncryption {
 
     fn begin(&mut self, log: &Engine, room: u64) {
         let needed = log.table_bytes() + log.approximate_len() * cipher::OVERHEAD_BYTES;
-        match self.keyring.may_rewrite() {
-            None => self.state = StoreState::Rewriting { percent: 0 },
-            Some(false) => {
-                if std::mem::replace(&mut self.state, StoreState::AwaitsFinalize) != StoreState::AwaitsFinalize {
-                    tracing::warn!(
-                        "the store holds plain text, so that this node can be rolled back; run `meshwork upgrade finalize` to encrypt it"
-                    );
-                }
-            }
-            // A major compaction writes to the store's path even after the store is closed.
-            Some(true) if log.is_merging() => self.state = StoreState::Rewriting { percent: 0 },
-            Some(true) if self.location.store().is_symlink() => {
-                let fix = "stop the node, and move the directory into node.data_dir";
-                self.fail_with(format!("the store cannot be encrypted: its directory is a symbolic link; {fix}"));
-            }
-            Some(true) if room <= needed => {
-                let missing = format_bytes(needed + 1 - room);
-                self.fail_with(format!(
-                    "the store cannot be encrypted: the encrypted copy needs disk space; free {missing}"
-                ));
-            }
-            Some(true) => match Rewrite::begin(&self.location, log, &self.keyring.keys()) {
+        // A major compaction writes to the store's path even after the store is closed.
+        if log.is_merging() {
+            self.state = StoreState::Rewriting { percent: 0 };
+        } else if self.location.store().is_symlink() {
+            let fix = "stop the node, and move the directory into node.data_dir";
+            self.fail_with(format!("the store cannot be encrypted: its directory is a symbolic link; {fix}"));
+        } else if room <= needed {
+            let missing = format_bytes(needed + 1 - room);
+            self.fail_with(format!(
+                "the store cannot be encrypted: the encrypted copy needs disk space; free {missing}"
+            ));
+        } else {
+            match Rewrite::begin(&self.location, log, &self.keyring.keys()) {
                 Ok(rewrite) => {
                     tracing::info!(bytes = log.table_bytes(), "encrypting the store");
                     (self.rewrite, self.logged) = (Some(rewrite), Instant::now());
                     self.state = StoreState::Rewriting { percent: 0 };
                 }
                 Err(error) => self.fail(&error),
-            },
+            }
         }
     }
 

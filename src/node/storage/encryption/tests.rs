@@ -53,7 +53,6 @@ fn filled(location: &StoreLocation) -> (Engine, Records) {
 /// Rewrites the store, with a batch of writes after each step. Both stores are closed afterwards.
 fn rewrite(location: &StoreLocation, log: Engine, records: &mut Records) {
     let mut encryption = StoreEncryption::of(location, None).unwrap();
-    encryption.keyring.set_may_rewrite(true);
     encryption.maintain(Some(&log), u64::MAX);
     let mut log = Some(log);
     for round in 10..100 {
@@ -136,21 +135,19 @@ fn a_crash_between_the_renames_of_a_rewrite_brings_the_plain_store_back() {
 }
 
 #[test]
-fn a_rewrite_waits_for_finalize_and_for_disk_space_and_ends_when_the_disk_fills() {
+fn a_rewrite_waits_for_disk_space_and_ends_when_the_disk_fills() {
     let dir = tempfile::tempdir().unwrap();
     let (plain, location) = locations(dir.path());
     let (log, records) = filled(&plain);
     let mut encryption = StoreEncryption::of(&location, None).unwrap();
-    let mut after = |may_rewrite, room| {
-        encryption.keyring.set_may_rewrite(may_rewrite);
+    let mut after = |room| {
         encryption.retry_at = None;
         encryption.maintain(Some(&log), room);
         (encryption.state, rewrite::staging(dir.path()).exists())
     };
-    assert_eq!(after(false, u64::MAX), (StoreState::AwaitsFinalize, false));
-    assert_eq!(after(true, 100), (StoreState::Failing, false));
-    assert_eq!(after(true, u64::MAX), (StoreState::Rewriting { percent: 0 }, true));
-    assert_eq!(after(true, 0), (StoreState::Failing, false));
+    assert_eq!(after(100), (StoreState::Failing, false));
+    assert_eq!(after(u64::MAX), (StoreState::Rewriting { percent: 0 }, true));
+    assert_eq!(after(0), (StoreState::Failing, false));
     assert_eq!(all(&log), records);
 }
 
@@ -168,7 +165,6 @@ fn a_rewrite_that_meets_damage_reports_it_and_is_not_repeated() {
     fs::write(&table, bytes).unwrap();
 
     let (mut encryption, disk, mut log) = (StoreEncryption::of(&location, None).unwrap(), Disk::default(), Some(log));
-    encryption.keyring.set_may_rewrite(true);
     encryption.maintain(log.as_ref(), u64::MAX);
     while encryption.next_step_in().is_some() {
         assert!(!encryption.step(&mut log), "the copy would lack records");

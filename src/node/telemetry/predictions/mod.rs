@@ -108,7 +108,7 @@ impl Predictor {
                 continue;
             };
             let hits = hits.get(&Some(namespace.id())).copied();
-            if let Some((target, hits)) = namespace.hit_target().filter(|_| namespace.evicts()).zip(hits.or(of_node)) {
+            if let Some((target, hits)) = namespace.hit_target.filter(|_| namespace.evicts()).zip(hits.or(of_node)) {
                 memory_wanted = memory_wanted.max(hits::memory_for(&hits, target / 100.0));
             }
             let limits = [

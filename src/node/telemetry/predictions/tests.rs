@@ -167,7 +167,8 @@ fn a_join_does_not_raise_nodes_wanted_again() {
 #[test]
 fn a_hit_target_asks_only_for_memory_that_helps() {
     let wanted = |target, hits| {
-        Node::new(Namespace::new("orders").with_hit_target(target)).wanted(5 * MINUTE, |node| node.read(hits))
+        Node::new(Namespace { hit_target: target, ..Namespace::new("orders") })
+            .wanted(5 * MINUTE, |node| node.read(hits))
     };
     assert_eq!(wanted(None, [600, 700, 800, 900]), 3);
     assert_eq!(wanted(Some(65.0), [600, 700, 800, 900]), 3);

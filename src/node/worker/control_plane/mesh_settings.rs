@@ -8,7 +8,7 @@ use meshwork_core::{
     input::Caller,
     mesh_settings::{KeyId, MeshDefaults, Revocation, SettingsChange},
     time::Now,
-    wire::control::{self, AnyReply, ControlReply, SettingsReport, SettingsRequest},
+    wire::control::{self, ClientControl, ControlReply, SettingsReport},
 };
 
 /// The settings that a mesh gets if a node with this configuration founds it.
@@ -20,7 +20,7 @@ pub(crate) fn founding(config: &Config) -> Founding {
         // The guard costs a lone node its logins. Other meshes get it with their first token.
         guards_tokens: config.issuer_address.is_some(),
         first_database: config.has_durable_database().then(|| DURABLE_DATABASE.to_owned()),
-        // A table may need a feature or a region, so it is applied later.
+        // A table may need a region, so it is applied later.
         namespace: config
             .durable_database()
             .map(|it| config.with_defaults(it, defaults.value_max, &Default::default())),
@@ -46,10 +46,10 @@ pub(crate) fn describe(change: &SettingsChange) -> String {
 }
 
 impl Worker {
-    pub(crate) fn on_settings_request(&mut self, now: Now, caller: Caller, admin: bool, request: SettingsRequest) {
+    pub(crate) fn on_settings_request(&mut self, now: Now, caller: Caller, admin: bool, request: ClientControl) {
         let reply = match self.answer_settings_request(now, admin, request) {
-            Ok(report) => AnyReply::Settings(Box::new(report)),
-            Err(reason) => AnyReply::Client(ControlReply::Refused { reason, denied: !admin }),
+            Ok(report) => ControlReply::Settings(Box::new(report)),
+            Err(reason) => ControlReply::Refused { reason, denied: !admin },
         };
         self.out.answer(caller.link, |buffer| control::encode(buffer, caller.id, &reply));
     }
@@ -69,19 +69,19 @@ impl Worker {
         &mut self,
         now: Now,
         admin: bool,
-        request: SettingsRequest,
+        request: ClientControl,
     ) -> Result<SettingsReport, String> {
         let config = self.out.shared.config.borrow().clone();
         let ControlPlane { node, effects, .. } = self.control.as_mut().ok_or("this shard has no control plane")?;
         match request {
-            SettingsRequest::SettingsRead => {}
-            SettingsRequest::SettingsChange(_) | SettingsRequest::FirstUse { .. } if !admin => {
+            ClientControl::SettingsChange(_) | ClientControl::FirstUse { .. } if !admin => {
                 return Err("changing the settings of the mesh needs a certificate of the role admin".to_owned());
             }
-            SettingsRequest::SettingsChange(change) => node.change_settings(now, change, effects)?,
+            ClientControl::SettingsChange(change) => node.change_settings(now, change, effects)?,
             // The next tick creates it with the settings of its table.
-            SettingsRequest::FirstUse { name, .. } if config.namespaces.iter().any(|it| it.name == name) => {}
-            SettingsRequest::FirstUse { name, like } => node.create_at_first_use(now, &name, &like, effects)?,
+            ClientControl::FirstUse { name, .. } if config.namespaces.iter().any(|it| it.name == name) => {}
+            ClientControl::FirstUse { name, like } => node.create_at_first_use(now, &name, &like, effects)?,
+            _ => {}
         }
         // The caller may use the change as soon as it has the report.
         self.apply_control_effects(now);
@@ -93,7 +93,7 @@ impl Worker {
             settings: if admin { settings.clone() } else { settings.without_tokens() },
             stored: stored.filter(|_| admin),
             file_tokens: if admin { self.out.shared.tokens.in_files() } else { Vec::new() },
-            configured_databases: config.resp_databases.clone(),
+            configured_databases: config.resp.databases.clone(),
             first_used: first_used.map(|(_, namespace)| namespace.name.clone()).collect(),
             is_starting: self.access.is_starting(),
             has_tokens: admin,

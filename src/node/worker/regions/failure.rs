@@ -1,6 +1,6 @@
 //! Explains why a region cannot be reached, and what to do. The text becomes `RegionStatus::link_error`.
 
-use meshwork_core::region::Region;
+use meshwork_core::{features::BASELINE_STEP, region::Region};
 use meshwork_transport::{LinkError, RefusalReason, region::is_own_mesh};
 use std::{fmt::Display, net::SocketAddr};
 
@@ -78,8 +78,8 @@ impl Failure {
     }
 
     pub(super) fn older_version() -> Self {
-        let text = "the region runs an older version: upgrade its nodes, and run `meshwork upgrade finalize` there";
-        Self { kind: FailureKind::OlderVersion, text: text.to_owned() }
+        let text = format!("the region lacks the features of 0.1.4: {BASELINE_STEP} there");
+        Self { kind: FailureKind::OlderVersion, text }
     }
 
     pub(super) fn unresolved(seed: &str, error: &dyn Display) -> Self {

@@ -78,7 +78,7 @@ impl Worker {
         };
         let region = Region { name: terms.invited.clone(), ..region };
         let (view, own) = (control.view(), RegionTrust::of(&self.endpoint.identity()));
-        let databases = view.settings.databases(&self.out.shared.config.borrow().resp_databases);
+        let databases = view.settings.databases(&self.out.shared.config.borrow().resp.databases);
         let (grant, changes) = match plan(&view, &own, &databases, terms, region) {
             Ok(planned) => planned,
             Err(reason) => {
@@ -138,10 +138,10 @@ fn plan(
     if let Some(linked) = linked {
         // The invited mesh may have missed the first answer.
         let is_same = (&linked.cluster, &linked.ca) == (&region.cluster, &region.ca)
-            && namespaces.iter().all(|namespace| namespace.regions().contains(name));
+            && namespaces.iter().all(|namespace| namespace.regions.contains(name));
         return if is_same { Ok((grant, Vec::new())) } else { Err(format!("it was used already: {name} is linked")) };
     }
-    let is_unlisted = |it: &Namespace| it.regions().contains(name) && !terms.namespaces.contains(&it.name);
+    let is_unlisted = |it: &Namespace| it.regions.contains(name) && !terms.namespaces.contains(&it.name);
     if view.namespaces.iter().any(|(_, namespace)| is_unlisted(namespace)) {
         return Err(format!("a namespace that it does not list still names {name}"));
     }
@@ -152,7 +152,7 @@ fn plan(
     regions.change(add.clone(), version)?;
     let mut changes = vec![ClientControl::RegionChange(Box::new(add))];
     for before in namespaces {
-        let after = before.clone().with_regions(before.regions().into_iter().chain([name.clone()]));
+        let after = before.clone().with_regions(before.regions.iter().cloned().chain([name.clone()]));
         changes.push(if existing(&before.name).is_some() {
             table.change(&before, after.clone(), copies, version).map_err(|error| error.to_string())?;
             ClientControl::NamespaceChange { before: Box::new(before), after: Box::new(after) }
@@ -166,12 +166,9 @@ fn plan(
 
 /// Leaves out the settings that depend on a mesh's nodes, such as `n` and `memory_max`.
 fn shared_settings(namespace: &Namespace) -> Namespace {
-    let Namespace { name, kind, ack, readers, writers, ttl_default, ttl_max, value_max, .. } = namespace.clone();
-    Namespace { kind, ack, readers, writers, ttl_default, ttl_max, value_max, ..Namespace::new(&name) }
-        .with_send(namespace.send())
-        .with_merge(namespace.merge())
-        .with_eviction_name(namespace.eviction_name())
-        .expect("it is a policy")
+    let Namespace { name, ack, readers, writers, ttl_default, ttl_max, value_max, send, merge, eviction, .. } =
+        namespace.clone();
+    Namespace { ack, readers, writers, ttl_default, ttl_max, value_max, send, merge, eviction, ..Namespace::new(&name) }
 }
 
 fn apply(control: &mut ControlPlane, now: Now, changes: Vec<ClientControl>) -> Result<(), String> {

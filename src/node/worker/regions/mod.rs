@@ -120,6 +120,9 @@ impl Worker {
         }
         let RegionLinkId { region, serial: link, is_outgoing } = id;
         match Decoder::start(frame).map(|(frame_type, ..)| frame_type) {
+            Ok(FrameType::Region) if is_outgoing && RegionFrame::is_of_unsupported_region(frame) => {
+                self.on_region_failure(now, region, Failure::older_version());
+            }
             Ok(FrameType::Region) if is_outgoing => {
                 // After `Unready` the dial counts as failed, so that the next one can reach another node.
                 if RegionFrame::decode(frame) != Some(RegionFrame::Unready)

@@ -57,7 +57,11 @@ mod tests {
     fn frames_move_only_if_many_bytes_leave_and_the_peer_acknowledges() {
         let mut meter = PathMeter::default();
         let counters = [(100, 50), (200, 100), (9_000, 100), (12_000, 150), (12_100, 200)];
-        let stats = |(sent_bytes, received_bytes)| LinkStats { sent_bytes, received_bytes, ..LinkStats::default() };
+        let stats = |bytes| {
+            let mut stats = LinkStats::default();
+            (stats.sent_bytes, stats.received_bytes) = bytes;
+            stats
+        };
         assert_eq!(counters.map(|it| meter.update(stats(it))), [false, false, false, true, false]);
     }
 
@@ -65,7 +69,9 @@ mod tests {
     fn the_loss_is_that_of_the_recent_packets() {
         let mut meter = PathMeter::default();
         let mut loss_after = |sent_packets, lost_packets| {
-            meter.update(LinkStats { sent_packets, lost_packets, ..LinkStats::default() });
+            let mut stats = LinkStats::default();
+            (stats.sent_packets, stats.lost_packets) = (sent_packets, lost_packets);
+            meter.update(stats);
             meter.loss_ppm()
         };
         assert_eq!([loss_after(10, 1), loss_after(1_000, 10)], [0, 10_000]);

@@ -49,7 +49,6 @@ fn a_durable_namespace_without_eviction_is_larger_than_memory_across_a_restart()
     let mut mesh = Mesh::planned(Plan { tables, sets, ..plan(1) });
     alone(mesh.home(), &["key", "add", "keys"]).done();
     mesh.revive(0);
-    mesh.admin(&["upgrade", "finalize"]).done();
     let (mut client, count) = (connect(&mesh.nodes[0]), 3 * MEMORY_VALUES);
     write(&mut client, 0..count);
     mesh.kill(0);

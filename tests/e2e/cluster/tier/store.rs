@@ -13,7 +13,6 @@ const COUNT: usize = 3 * MEMORY_VALUES / 2;
 
 fn start(nodes: usize) -> Mesh {
     let mesh = Mesh::start(Plan { sets: [plan(1).sets, vec!["tier.size=8MiB"]].concat(), ..plan(nodes) });
-    mesh.admin(&["upgrade", "finalize"]).done();
     mesh.admin(&["namespace", "create", "db1", "--ack", "log", "--eviction", "none"]).done();
     mesh
 }

@@ -7,7 +7,7 @@ use crate::combinations::{
 };
 use crate::support::{
     command::{CommandOutput, finish},
-    releases::{Release, V0_1_1, with_binary},
+    releases::{Release, with_binary},
     wait::{LIMIT, wait_for},
 };
 use serde_json::Value;
@@ -27,9 +27,7 @@ pub(super) fn compare(site: &mut Site, model: &Model, release: Release) -> Diffe
     };
 
     until_done(&format!("backup {NAMESPACE} {}", backup::FILE), &|_| false);
-    // The excuse is that 0.1.1 saves no expiry of fields (guarantees: "older client").
-    let unseen = if release == V0_1_1 { &[Detail::FieldExpiries][..] } else { &[] };
-    let mut differences = model.differences(&backup::decode(site), unseen);
+    let mut differences = model.differences(&backup::decode(site), &[]);
 
     let listed = until_done(&format!("scan -n {NAMESPACE}"), &|_| false).out;
     let listed: BTreeSet<&str> = listed.lines().collect();

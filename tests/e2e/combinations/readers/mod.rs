@@ -6,7 +6,7 @@ pub(super) mod redis;
 mod rust_client;
 
 use super::{model::Model, site::Site};
-use crate::support::releases::{Release, V0_1_1, V0_1_2};
+use crate::support::releases::{Release, V0_1_4};
 use std::collections::BTreeMap;
 
 /// What is wrong with each key that differs.
@@ -39,11 +39,7 @@ pub(super) const READERS: &[Reader] = &[
     Reader::new("Rust client", rust_client::compare),
     Reader::new("backup", backup::compare),
     Reader {
-        release: Some(V0_1_2),
-        ..Reader::new("client of 0.1.2", |site, model| command_line::compare(site, model, V0_1_2))
-    },
-    Reader {
-        release: Some(V0_1_1),
-        ..Reader::new("client of 0.1.1", |site, model| command_line::compare(site, model, V0_1_1))
+        release: Some(V0_1_4),
+        ..Reader::new("client of 0.1.4", |site, model| command_line::compare(site, model, V0_1_4))
     },
 ];

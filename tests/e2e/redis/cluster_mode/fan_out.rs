@@ -4,7 +4,7 @@ use super::{KEYS, keys_in, listed};
 use crate::support::{
     mesh::{Mesh, Plan, tcp_port},
     resp::{Client, Reply, is_late},
-    wait::{LIMIT, wait_for, wait_until, watch_until},
+    wait::{LIMIT, wait_for, watch_until},
 };
 use meshwork_core::id::redis_slot;
 
@@ -225,7 +225,6 @@ fn a_master_that_was_frozen_learns_its_share_before_it_lists() {
 #[test]
 fn each_master_confirms_a_change_that_a_client_sends_to_all() {
     let mut cluster = Cluster::start(&["resp.cluster_mode=cluster", "resp.tokens=tokens"]);
-    wait_until("all features to be on", || cluster.mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let mut masters = cluster.operators(3);
     let all = |masters: &mut [Client], line: &str, words: &str| {
         for reply in masters.iter_mut().map(|master| ask(master, line)) {

@@ -6,11 +6,11 @@
 use super::{Cluster, is_long};
 use crate::support::{
     command::alone,
-    mesh::{Mesh, Plan},
+    mesh::{Mesh, Plan, tcp_port, udp_block},
     resp::{Client, Reply, words_of},
     wait::{LIMIT, wait_for},
 };
-use meshwork_core::namespace::Reads;
+use meshwork_core::namespace::{Eviction, Reads};
 use meshwork_sim::{
     checkers::{
         Invariant,
@@ -290,7 +290,12 @@ fn a_mesh_answers_as_one_redis_while_a_node_restarts() {
 #[test]
 fn the_simulator_and_the_races_have_the_settings_of_init() {
     let home = tempfile::tempdir().expect("a temporary folder");
-    alone(home.path(), &["init", "--no-start", "--dir", "node", "--advertise", "127.0.0.1"]).done();
+    let (port, redis) = (udp_block(2), tcp_port());
+    let init = format!(
+        "init --no-start --dir node --advertise 127.0.0.1 --set transport.listen=127.0.0.1:{port} \
+         --set node.shards=2 --set http.listen=off --set resp.listen=127.0.0.1:{redis}"
+    );
+    alone(home.path(), &Vec::from_iter(init.split(' '))).done();
     let init =
         meshwork_node::Config::load(Some(&home.path().join("node/meshwork.toml")), [], &[]).expect("it is valid");
     let mesh = Mesh::planned(Plan { kept: true, ..Plan::default() });
@@ -299,13 +304,19 @@ fn the_simulator_and_the_races_have_the_settings_of_init() {
     let races = meshwork_node::Config::load(Some(&mesh.nodes[0].config), [], &INIT_SETTINGS.map(String::from))
         .expect("it is valid");
     let settings = |config: &meshwork_node::Config| {
-        let cluster = (config.cluster.n, config.cluster.partitions, config.healing);
-        (cluster, config.default_eviction, config.default_reads, config.node.warming_max, config.namespaces.len())
+        let cluster = (config.cluster.n, config.cluster.partitions, config.cluster.healing);
+        (
+            cluster,
+            config.cluster.default_eviction,
+            config.cluster.default_reads,
+            config.node.warming_max,
+            config.namespaces.len(),
+        )
     };
     assert_eq!(settings(&races), settings(&init));
 
     let simulated = scenario::Plan::of_seed(0, Some(Mix::F29)).config;
-    let eviction = if simulated.spaces[0].volatile { "volatile" } else { "another policy" };
+    let eviction = if simulated.spaces[0].volatile { Eviction::Volatile } else { Eviction::None };
     let reads = if simulated.has_leases { Reads::Leased } else { Reads::Quorum };
     let warming_max = Duration::from_millis(simulated.warming_max_ms);
     assert_eq!(((simulated.n, simulated.partitions, healing()), eviction, reads, warming_max, 0), settings(&init));

@@ -1,6 +1,6 @@
 //! `meshwork export`: Redis gets back what an import has copied.
 
-use super::{finalized, put, run, url};
+use super::{one_node, put, run, url};
 use crate::support::mesh::{Mesh, Plan};
 use crate::support::resp::{self, Client, Redis};
 
@@ -53,7 +53,7 @@ const READS: &[&str] = &[
 
 #[test]
 fn redis_gets_back_all_types_with_their_expiries() {
-    let mesh = finalized();
+    let mesh = one_node();
     let [Some(old), Some(new)] = [(); 2].map(|()| Redis::start("export", mesh.home(), &[])) else { return };
     let (mut before, mut after) = (Client::connect(old.port), Client::connect(new.port));
     run(&mut before, FILL);
@@ -102,7 +102,7 @@ fn redis_gets_back_all_types_with_their_expiries() {
 
 #[test]
 fn an_export_that_redis_cannot_take_fails() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some(server) = Redis::start("export", mesh.home(), &[]) else { return };
     let (mut redis, mut ours) = (Client::connect(server.port), Client::connect(resp::port(&mesh.nodes[0])));
     run(&mut ours, &["HSET hash a 1 b 2", "HEXPIRE hash 1000 FIELDS 1 a", "SET text 1"]);
@@ -140,7 +140,7 @@ fn an_export_of_a_full_cache_has_the_keys_that_only_one_owner_has_kept() {
 
 #[test]
 fn an_export_names_a_database_that_redis_lacks_and_writes_nothing() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some(server) = Redis::start("export", mesh.home(), &["--databases", "2"]) else { return };
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
     run(&mut ours, &["SET first 1", "SELECT 3", "SET other 1"]);

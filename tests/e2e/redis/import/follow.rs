@@ -220,7 +220,6 @@ fn databases_go_where_clients_select_them_with_the_settings_of_the_first() {
     let Some((server, mut redis)) = source(&mesh, &["--databases", "32"]) else { return };
     mesh.admin(&["namespace", "create", "main", "--eviction", "none", "--n", "1"]).done();
     run(&mut redis, &["SET cache:1 x", "SELECT 1", "SET k one", "SELECT 2", "SET k two", "SELECT 20", "SET k twenty"]);
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     run(&mut redis, &["SELECT 0"]);
     let mut import = Import::start(&mesh, &server, &["--skip", "cache:*", "--skip", "tmp"]);
     import.until("To switch", || {});

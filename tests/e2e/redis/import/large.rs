@@ -1,7 +1,7 @@
 //! `import --follow` copies the changes of large collections by their size.
 
 use super::follow::{Import, source};
-use super::{finalized, run, url, verify::content_differences};
+use super::{one_node, run, url, verify::content_differences};
 use crate::support::{
     mesh::Mesh,
     resp::{self, Client, Redis},
@@ -72,7 +72,7 @@ fn whole_reads(redis: &mut Client) -> Vec<u64> {
 
 #[test]
 fn a_small_change_reads_no_collection_whole() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some((server, mut redis)) = source(&mesh, &[]) else { return };
     run(&mut redis, &[FILL]);
     let mut import = Import::start(&mesh, &server, &[]);
@@ -93,7 +93,7 @@ fn a_small_change_reads_no_collection_whole() {
 #[test]
 fn busy_collections_are_equal_after_the_switch_with_and_without_psync() {
     for settings in [&[][..], &["--rename-command", "PSYNC", "", "--notify-keyspace-events", "EA"]] {
-        let mesh = finalized();
+        let mesh = one_node();
         let Some((server, mut redis)) = source(&mesh, settings) else { return };
         run(&mut redis, &[FILL]);
         let (mut import, mut step) = (Import::start(&mesh, &server, &[]), 0);
@@ -113,7 +113,7 @@ fn busy_collections_are_equal_after_the_switch_with_and_without_psync() {
 
 #[test]
 fn a_stream_that_is_created_again_gets_its_lower_ids() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some((server, mut redis)) = source(&mesh, &[]) else { return };
     run(&mut redis, &[FILL, "XGROUP DESTROY stream g"]);
     let mut import = Import::start(&mesh, &server, &[]);

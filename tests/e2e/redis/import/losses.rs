@@ -3,7 +3,7 @@
 //! A proxy gives the local `redis-server` the commands of newer servers, and a consumer that pops at the worst time.
 
 use super::follow::Import;
-use super::{finalized, run};
+use super::{one_node, run};
 use crate::support::resp::{self, Client, Redis};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -58,7 +58,7 @@ fn proxy(server: &Redis) -> String {
 
 #[test]
 fn expiring_members_unknown_types_and_shifting_lists_fail_the_import() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some(server) = Redis::start("import", mesh.home(), &["--repl-diskless-sync-delay", "0"]) else { return };
     let (mut redis, url) = (Client::connect(server.port), proxy(&server));
     mesh.admin(&["namespace", "set", "default", "--value-max", "8192"]).done();

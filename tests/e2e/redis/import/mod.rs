@@ -18,7 +18,7 @@ use crate::support::{
     http,
     mesh::{Mesh, Plan, tcp_port},
     resp::{self, Client, Redis},
-    wait::{LIMIT, wait_until},
+    wait::LIMIT,
 };
 use meshwork_transport::Authority;
 
@@ -27,13 +27,6 @@ fn one_node() -> Mesh {
     let mesh = Mesh::start(Plan { nodes: 1, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
     mesh.admin(&["namespace", "set", "default", "--value-max", "1MiB", "--eviction", "none", "--deadline", "20s"])
         .done();
-    mesh
-}
-
-/// A node that accepts large collections and memory limits.
-fn finalized() -> Mesh {
-    let mesh = one_node();
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     mesh
 }
 
@@ -185,7 +178,6 @@ fn large_collections_are_imported_backed_up_restored_and_read_in_pages() {
     let sets = vec!["resp.listen=127.0.0.1:0", "http.open=read,data"];
     let mesh = Mesh::start(Plan { nodes: 1, sets, ..Plan::default() });
     let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     mesh.admin(&["namespace", "create", "small", "-n", "1", "-r", "1", "-w", "1", "--value-max", "8192"]).done();
     let mut redis = Client::connect(server.port);
     for n in 1..=COUNT {

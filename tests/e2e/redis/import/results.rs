@@ -1,6 +1,6 @@
 //! The result of an import is true: converted values, exit codes, and the estimate of a dry run.
 
-use super::{finalized, one_node, put, run, url};
+use super::{one_node, put, run, url};
 use crate::support::{
     mesh::{Mesh, Plan},
     resp::{self, Client, Redis},
@@ -56,7 +56,7 @@ fn a_skipped_key_fails_the_import_unless_a_pattern_leaves_it_out() {
 
 #[test]
 fn a_large_collection_with_a_late_element_that_is_too_long_leaves_the_key_of_the_mesh() {
-    let mesh = finalized();
+    let mesh = one_node();
     mesh.admin(&["namespace", "set", "default", "--value-max", "1MiB"]).done();
     let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
     let (mut redis, mut ours) = (Client::connect(server.port), Client::connect(resp::port(&mesh.nodes[0])));
@@ -69,7 +69,7 @@ fn a_large_collection_with_a_late_element_that_is_too_long_leaves_the_key_of_the
 
 #[test]
 fn a_dry_run_predicts_evictions_and_an_import_fails_after_them() {
-    let mesh = finalized();
+    let mesh = one_node();
     let settings = ["--enable-debug-command", "yes", "--maxmemory-policy", "allkeys-lru"];
     let Some(server) = Redis::start("import", mesh.home(), &settings) else { return };
     mesh.admin(&["namespace", "set", "default", "--eviction", "on"]).done();
@@ -99,7 +99,7 @@ fn a_dry_run_predicts_evictions_and_an_import_fails_after_them() {
 
 #[test]
 fn a_huge_key_is_never_read_whole() {
-    let mesh = finalized();
+    let mesh = one_node();
     // Some hosted servers have no `MEMORY USAGE`.
     for settings in [&[][..], &["--rename-command", "MEMORY", ""]] {
         let Some(server) = Redis::start("import", mesh.home(), settings) else { return };
@@ -117,7 +117,7 @@ fn a_huge_key_is_never_read_whole() {
 
 #[test]
 fn fields_keep_their_expiry_in_small_and_large_hashes() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
     let mut redis = Client::connect(server.port);
     run(&mut redis, &["HSET small 1 a 2 b"]);
@@ -142,7 +142,6 @@ fn import_backup_and_copy_keep_every_detail_of_a_stream() {
     let tables = "[[namespace]]\nname = \"db1\"\nvalue_max = 16384\nn = 1\nr = 1\nw = 1\n";
     let mesh = Mesh::start(Plan { nodes: 1, sets, tables, ..Plan::default() });
     let Some(server) = Redis::start("import", mesh.home(), &[]) else { return };
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let mut redis = Client::connect(server.port);
     for (key, count) in [("short", 20), ("long", 2_500)] {
         (1..=count).for_each(|id| run(&mut redis, &[&format!("XADD {key} {id}-1 f {id}")]));

@@ -1,7 +1,7 @@
 //! An import carries the source's eviction policy and persistence over, or refuses.
 
 use super::follow::Import;
-use super::{finalized, run, url};
+use super::{one_node, run, url};
 use crate::support::{
     mesh::{Mesh, Plan},
     resp::{self, Client, Redis},
@@ -21,7 +21,6 @@ fn ask(mesh: &Mesh, lines: &[&str]) -> Vec<String> {
 #[test]
 fn the_databases_of_a_stock_redis_become_durable_and_evict_nothing() {
     let mut mesh = Mesh::start(Plan { nodes: 1, kept: true, sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let stock = ["--save", "3600 1", "--repl-diskless-sync-delay", "0"];
     let Some(server) = Redis::start("import", mesh.home(), &stock) else { return };
     let (mut redis, url) = (Client::connect(server.port), url(&server));
@@ -60,7 +59,7 @@ fn the_databases_of_a_stock_redis_become_durable_and_evict_nothing() {
 
 #[test]
 fn eviction_follows_the_source_and_a_mesh_without_disks_refuses_persistence() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some(server) = Redis::start("import", mesh.home(), &["--maxmemory-policy", "allkeys-lru"]) else { return };
     let (mut redis, url) = (Client::connect(server.port), url(&server));
     run(&mut redis, &["SET k v"]);

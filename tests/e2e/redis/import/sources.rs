@@ -1,6 +1,6 @@
 //! The sources of an import: clusters, databases, URLs, busy servers, RDB files and AOFs.
 
-use super::{finalized, one_node, put, run, url, value};
+use super::{one_node, put, run, url, value};
 use crate::support::{
     command::finish,
     mesh::{Mesh, tcp_port},
@@ -183,7 +183,7 @@ const MODULE_KEY: &[u8] = b"REDIS0009\xfe\0\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91
 
 #[test]
 fn an_rdb_file_is_read_through_a_temporary_server() {
-    let mesh = finalized();
+    let mesh = one_node();
     let Some(server) = Redis::start("import", mesh.home(), &["--databases", "32"]) else { return };
     let mut redis = Client::connect(server.port);
     run(&mut redis, &["SET k saved EX 1000", "RPUSH list a b", "SELECT 20", "SET k twenty", "SAVE"]);
@@ -240,7 +240,6 @@ fn an_aof_is_copied_with_all_its_writes_or_refused() {
     files.iter().for_each(|(name, content)| std::fs::write(mesh.home().join(name), content).unwrap());
 
     let mut ours = Client::connect(resp::port(&mesh.nodes[0]));
-    mesh.admin(&["upgrade", "finalize"]).done();
     for source in ["joined", "plain", "appendonlydir", "appendonlydir/appendonly.aof.manifest"] {
         let report = mesh.admin(&["import", source, "--keep-settings"]).done().out;
         assert_eq!(ours.ask("MGET price session order"), "[new nil 7]", "{source}");

@@ -5,7 +5,7 @@ use crate::support::{
     http,
     mesh::{Mesh, Plan},
     resp::{Client, is_late, port},
-    wait::{LIMIT, run, wait_for, wait_until},
+    wait::{LIMIT, run, wait_for},
 };
 use meshwork_client::{Profile, Tls};
 use std::collections::BTreeSet;
@@ -110,7 +110,6 @@ fn a_long_read_sees_one_state() {
         tables: TABLES,
         ..Plan::default()
     });
-    wait_until("all features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     let mut writer = connect(&mesh, 1);
     writer.ask_until("SADD set e0", ":");
     for first in (0..COUNT).step_by(250) {

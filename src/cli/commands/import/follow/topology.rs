@@ -20,7 +20,7 @@ type Nodes = Option<BTreeMap<String, (Hlc, u64)>>;
 async fn nodes(namespace: Option<&str>, mesh: &Mesh) -> Nodes {
     let owners = rpc::status(mesh).await.ok()?.members.into_iter().filter(|it| it.partitions > 0).collect();
     let node = |member: members::MemberReport| {
-        let figures = member.reported.ok()?.namespaces?;
+        let figures = member.reported.ok()?.namespaces;
         // The figures without a name are the sum of the namespaces that have none of their own.
         let written = figures.iter().filter(|it| it.name.is_empty() || namespace.is_none_or(|name| it.name == name));
         Some((member.observed.name, (member.observed.incarnation, written.map(|it| it.evictions).sum())))

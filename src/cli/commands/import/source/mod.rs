@@ -184,8 +184,6 @@ pub(super) struct Source {
     elements_max: usize,
     /// The streams that it has met; `None` unless it `follows`.
     streams: Option<HashSet<Bytes>>,
-    /// Whether the mesh accepts a collection in pages.
-    takes_large: bool,
     /// The `SCAN` cursor; `None` after the last page.
     cursor: Option<Bytes>,
     /// Keys to read in place of a scan.
@@ -210,14 +208,12 @@ impl Source {
     ) -> Result<Self, Failure> {
         connection.select(database).await?;
         let (cursor, listed) = (Some(Bytes::from_static(b"0")), VecDeque::new());
-        let Target { value_max, takes_large, .. } = *target;
         Ok(Self {
             connection,
             filter,
-            value_max,
+            value_max: target.value_max,
             elements_max: usize::MAX,
             streams: None,
-            takes_large,
             cursor,
             named: Vec::new(),
             listed,
@@ -229,9 +225,7 @@ impl Source {
     /// Prepares for `--follow`, which copies collections above `elements_max` by their elements.
     pub(super) fn follows(&mut self, elements_max: usize) {
         self.streams = Some(HashSet::new());
-        if self.takes_large {
-            self.elements_max = elements_max;
-        }
+        self.elements_max = elements_max;
     }
 
     /// Makes `next` read only the streams.
@@ -393,7 +387,7 @@ impl Source {
                 (length, _) if kind.is_string() => length > most,
                 (length, _) if length.saturating_mul(NAME_BYTES) > most || length > self.elements_max => true,
                 (_, Some(bytes)) => bytes / OVERHEAD > most,
-                (length, None) => self.takes_large && length > UNSIZED_ELEMENTS_MAX,
+                (length, None) => length > UNSIZED_ELEMENTS_MAX,
             };
             if is_large {
                 batch.push((key, KeyContent::too_long(kind)));

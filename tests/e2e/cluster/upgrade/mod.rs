@@ -1,22 +1,29 @@
 //! Two versions in one mesh: today's build and a released one, during a rolling upgrade, a rollback and `finalize`.
-//! Rust and Redis clients write and read all the time, and check what they get. Clients of older versions are served.
+//! Rust and Redis clients write and read all the time, and check what they get. Clients of 0.1.4 are served.
+//! Older nodes and clients are refused.
 //!
-//! `bash .ci/run upgrades` builds the older versions from the history and runs the ignored tests, which take minutes.
-//!
-//! `tests/data/format-1.tar.gz` is a small `data_dir` that 0.1.0 wrote, with the CA of its mesh.
+//! `bash .ci/run upgrades` builds 0.1.4 from the history and runs the ignored tests, which take minutes.
 
-use crate::redis::leases;
+mod stored_data;
+
 use crate::support::{
-    command::{alone, finish},
-    mesh::{Mesh, Node, Plan, tcp_port, udp_block},
-    process::{BINARY, Process, binary, clean},
+    command::finish,
+    mesh::{CertFiles, Mesh, Plan, tcp_port},
+    process::BINARY,
+    raw::{self, RawClient},
     redis_history::{Disruption, Endpoint, History, NAMESPACES, Workload},
-    releases::{Release, V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, with_binary},
-    resp::{Client, is_late, port},
+    releases::{V0_1_4, with_binary},
+    resp::{Client, is_late},
     wait::{LIMIT, run, wait_for, wait_until},
 };
 use meshwork_client::{Namespace, Profile, Tls};
-use meshwork_core::features::Feature;
+use meshwork_core::{
+    features::FeatureNames,
+    id::{NamespaceId, NodeId},
+    value::Hlc,
+    wire::{Op, ReplyBody, Request, hello::Hello, hello::NodeHello},
+};
+use meshwork_transport::{Authority, Role};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -179,12 +186,7 @@ struct Program<'a> {
 
 /// Waits until `upgrade status` shows what the node `number` runs, whichever node it asks first.
 fn wait_until_shown(mesh: &Mesh, number: usize, program: Program) {
-    let commit = match program.version {
-        _ if program.binary == Path::new(BINARY) => env!("BUILD_COMMIT"),
-        "0.1.3" => "4b9d95f",
-        "0.1.4" => "d3e1740",
-        _ => "",
-    };
+    let commit = if program.binary == Path::new(BINARY) { env!("BUILD_COMMIT") } else { "d3e1740" };
     for asked in 0..3 {
         wait_for(LIMIT, &format!("node-{asked} to show {} at node-{number}", program.version), || {
             let status = mesh.cli_at(asked, &["upgrade", "status", "-o", "json"]).done().json();
@@ -218,7 +220,7 @@ fn roll(mesh: &mut Mesh, order: [usize; 3], program: Program, endpoints: &[Endpo
     }
 }
 
-/// Scripts, `WATCH` and moves work at a new node. While a node of 0.1.1 is a member, they run in direct mode.
+/// Scripts, `WATCH` and moves work at a new node.
 fn check_transactions(endpoint: &Endpoint) {
     const LOCK: &str = "EVAL `if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end \
         redis.call('SET', KEYS[1], ARGV[1]) return redis.call('RPUSH', 'tx:from', ARGV[1], 'b', 'c')` 1 tx:lock a";
@@ -257,7 +259,7 @@ fn features_on(mesh: &Mesh, number: usize) -> BTreeSet<String> {
 
 /// Turns on all features of today's version, and waits until each node knows it.
 fn finalize(mesh: &Mesh) {
-    let all: BTreeSet<String> = Feature::ALL.iter().map(|feature| feature.name().to_owned()).collect();
+    let all: BTreeSet<String> = FeatureNames::own().iter().map(str::to_owned).collect();
     wait_for(LIMIT, "all features to be on", || {
         let ran = mesh.admin(&["upgrade", "finalize"]);
         if (0..3).all(|number| features_on(mesh, number) == all) { Ok(()) } else { Err(format!("{ran:?}")) }
@@ -300,9 +302,9 @@ fn check_cold(mesh: &Mesh, when: &str) {
 
 /// Upgrades a mesh in this order, rolls it back, upgrades it again and finalizes. A rolling restart of the old version
 /// alone shows how many calls may fail.
-fn upgrade(release: Release, order: [usize; 3]) {
-    let Some(binary) = release.binary("upgrade") else { return };
-    let old = Program { binary: &binary, version: release.version };
+fn upgrade(order: [usize; 3]) {
+    let Some(binary) = V0_1_4.binary("upgrade") else { return };
+    let old = Program { binary: &binary, version: V0_1_4.version };
     let new = Program { binary: Path::new(BINARY), version: env!("CARGO_PKG_VERSION") };
     let tables = format!("{TABLES}{NAMESPACES}ack = \"log\"\n").leak();
     let mut mesh = Mesh::planned(Plan { kept: true, tables, ..Plan::default() });
@@ -314,6 +316,13 @@ fn upgrade(release: Release, order: [usize; 3]) {
     wait_until("the released features to be on", || mesh.admin(&["upgrade", "finalize"]).code() == 0);
     endpoints.iter().for_each(Endpoint::wait_until_serving);
     wait_until("the namespace of the configuration", || mesh.cli(&["set", "-n", "log", "probe", "1"]).code() == 0);
+    // The nodes compare the bytes of these settings, and a difference would keep them from getting in sync.
+    for settings in [
+        "volatile --eviction volatile --reads leased --memory-max 8MiB --readers b,a",
+        "cache --eviction on --hit-target 95 --trim-acked true",
+    ] {
+        mesh.admin(&Vec::from_iter("namespace create".split(' ').chain(settings.split(' ')))).done();
+    }
     let released_features = features_on(&mesh, 0);
     write_cold(&mesh);
     let load = Load::start(&mesh);
@@ -332,8 +341,8 @@ fn upgrade(release: Release, order: [usize; 3]) {
         let history = redis.finish();
         let (commands, failed) = (history.len() as u64, history.failures().len() as u64);
         println!("{what}: {failed} of {commands} Redis commands failed at nodes that were up");
-        // 0.1.1 stops as abruptly as at a fault. A failed command shows that the machine has stalled, which is one too.
-        let is_planned = release != V0_1_1 && failed == 0;
+        // A failed command shows that the machine has stalled, which is a fault.
+        let is_planned = failed == 0;
         histories.push((history, if is_planned { Disruption::Planned } else { Disruption::Fault }));
         wait_until_in_sync(&mesh);
         histories.iter().for_each(|(history, disruption)| history.verify(&endpoints, *disruption));
@@ -353,92 +362,19 @@ fn upgrade(release: Release, order: [usize; 3]) {
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn a_mesh_is_upgraded_rolled_back_and_finalized_without_losing_a_write() {
-    upgrade(V0_1_4, [0, 1, 2]);
+    upgrade([0, 1, 2]);
 }
 
 #[test]
 #[ignore = "runs for minutes and needs the released binary: bash .ci/run upgrades"]
 fn the_order_of_the_nodes_does_not_matter() {
-    upgrade(V0_1_4, [2, 1, 0]);
+    upgrade([2, 1, 0]);
 }
 
-#[test]
-#[ignore = "runs for minutes and needs the binary of 0.1.2: bash .ci/run upgrades"]
-fn an_upgrade_may_skip_a_version() {
-    upgrade(V0_1_2, [0, 1, 2]);
-}
-
-#[test]
-#[ignore = "runs for minutes and needs the binary of 0.1.1: bash .ci/run upgrades"]
-fn a_mesh_without_transactions_is_upgraded_through_direct_mode() {
-    upgrade(V0_1_1, [0, 1, 2]);
-}
-
-#[test]
-#[ignore = "needs the released binary: bash .ci/run upgrades"]
-fn leases_start_with_the_last_upgraded_node_and_end_at_a_rollback() {
-    let Some(old) = V0_1_3.binary("upgrade") else { return };
-    let (new, mut number) = (Path::new(BINARY), 0);
-    let mut mesh = Mesh::planned(Plan { kept: true, ..Plan::default() });
-    let endpoints = [(); 3].map(|()| Endpoint { port: tcp_port(), space: None });
-    let run_as = |mesh: &mut Mesh, versions: &[(usize, &Path)]| {
-        for (node, version) in versions.iter().copied() {
-            if let Some(mut process) = mesh.nodes[node].process.take() {
-                process.signal(libc::SIGTERM);
-                process.wait(LIMIT);
-            }
-            launch(mesh, node, version, &endpoints[node]);
-        }
-        mesh.settle();
-        endpoints.each_ref().map(|endpoint| Client::connect(endpoint.port))
-    };
-    let assert_quorum_reads = |mesh: &Mesh, clients: &mut [Client], number: &mut usize| {
-        let before = leases::stat(mesh, 0, "leased_reads");
-        (0..200).for_each(|_| leases::write_and_read(clients, number));
-        assert_eq!(leases::stat(mesh, 0, "leased_reads"), before);
-    };
-    let mut clients = run_as(&mut mesh, &[(0, new), (1, new), (2, &old)]);
-    wait_until("the setting", || mesh.admin(&["namespace", "set", "default", "--reads", "leased"]).code() == 0);
-    assert_quorum_reads(&mesh, &mut clients, &mut number);
-    let mut clients = run_as(&mut mesh, &[(2, new)]);
-    leases::until_leased(&mesh, &mut clients, &mut number);
-    let mut clients = run_as(&mut mesh, &[(2, &old)]);
-    assert_quorum_reads(&mesh, &mut clients, &mut number);
-}
-
-#[test]
-#[ignore = "needs the released binary: bash .ci/run upgrades"]
-fn an_upgraded_mesh_keeps_its_defaults_and_shares_settings_after_finalize() {
-    let Some(old) = V0_1_3.binary("upgrade") else { return };
-    let mut mesh = Mesh::planned(Plan { kept: true, ..Plan::default() });
-    let endpoints = [(); 3].map(|()| Endpoint { port: tcp_port(), space: None });
-    (0..3).for_each(|node| launch(&mut mesh, node, &old, &endpoints[node]));
-    mesh.settle();
-    let add_token = ["token", "add", "app", "--rights", "data", "--deadline", "20s"];
-    for (node, endpoint) in endpoints.iter().enumerate() {
-        mesh.admin(&add_token).ended(5).says(&["upgrade all nodes"]);
-        mesh.cli(&["set", "k", "v"]).done();
-        mesh.nodes[node].process = None;
-        launch(&mut mesh, node, Path::new(BINARY), endpoint);
-        mesh.settle();
-    }
-    mesh.admin(&add_token).ended(2).says(&["upgrade finalize"]);
-    finalize(&mesh);
-    let token = mesh.admin(&add_token).done().out;
-    mesh.admin(&["namespace", "create", "later"]).done();
-    for name in ["default", "later"] {
-        assert_eq!(mesh.cli(&["namespace", "show", name, "-o", "json"]).done().json()["value_max"], 1 << 20);
-    }
-    let lines = [&format!("AUTH {}", token.trim()), "SELECT 1", "GET k"];
-    let replies = Client::connect(endpoints[2].port).try_pipeline(&lines).unwrap();
-    assert!(replies[0] == "+OK" && replies[2].contains("namespace"), "{replies:?}");
-}
-
-/// The command line of an older version uses its own client library against today's nodes, with all features on.
-fn serves_the_client_of(release: Release, plan: Plan) {
-    let Some(version) = &release.binary("upgrade") else { return };
+/// The command line of 0.1.4 uses its own client library against today's nodes, with all features on.
+fn serves_the_released_client(plan: Plan) {
+    let Some(version) = &V0_1_4.binary("upgrade") else { return };
     let mut mesh = Mesh::start(plan);
-    finalize(&mesh);
     let old = |mesh: &Mesh, line: &str| {
         let arguments: Vec<&str> = line.split(' ').chain(["--deadline", "20s"]).collect();
         finish(with_binary(&mesh.command(&mesh.seeds(), &mesh.client, &arguments), version, mesh.home()), LIMIT)
@@ -457,126 +393,57 @@ fn serves_the_client_of(release: Release, plan: Plan) {
         assert!(report["errors"] == 0 && report["lost"] == 0 && report["verified"] == 500, "{report}");
     };
     check(old(&mesh, bench).done().json());
-    if release != V0_1_0 {
-        assert_eq!(old(&mesh, "scan from-").done().out.trim_end(), "from-old");
-    }
+    assert_eq!(old(&mesh, "scan from-").done().out.trim_end(), "from-old");
     mesh.kill(2);
     check(old(&mesh, bench).done().json());
 }
 
 #[test]
-#[ignore = "needs the released binaries: bash .ci/run upgrades"]
-fn the_clients_of_all_released_versions_are_served() {
-    [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4]
-        .into_iter()
-        .for_each(|release| serves_the_client_of(release, Plan::default()));
-}
-
-/// They compute other owners, so on five nodes they ask nodes that have no copy.
-#[test]
-#[ignore = "needs the released binaries: bash .ci/run upgrades"]
-fn the_clients_of_all_released_versions_are_served_with_slot_placement() {
-    for release in [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4] {
-        let sets = vec!["cluster.placement=slots"];
-        serves_the_client_of(release, Plan { nodes: 5, shards: 2, sets, ..Plan::default() });
-    }
+#[ignore = "needs the released binary: bash .ci/run upgrades"]
+fn the_released_client_is_served() {
+    serves_the_released_client(Plan::default());
+    serves_the_released_client(Plan { nodes: 5, shards: 2, sets: vec!["cluster.placement=slots"], ..Plan::default() });
 }
 
 #[test]
-#[ignore = "needs the released binaries: bash .ci/run upgrades"]
-fn the_node_reports_a_backup_of_0_1_1_that_cannot_hold_a_collection() {
-    let Some(version) = &V0_1_1.binary("upgrade") else { return };
-    let mesh = Mesh::start(Plan { memory: "256MiB", sets: vec!["resp.listen=127.0.0.1:0"], ..Plan::default() });
-    finalize(&mesh);
-    let mut client = Client::connect(port(&mesh.nodes[0]));
-    let mut grow = |fields: std::ops::Range<u32>| {
-        fields.for_each(|field| assert_eq!(client.ask(&format!("HSET big {field} {}", "x".repeat(50_000))), ":1"));
+fn an_older_node_and_an_older_client_are_refused_with_the_step() {
+    let mesh = Mesh::start(Plan { nodes: 1, ..Plan::default() });
+    let (address, authority) = (mesh.nodes[0].address, Authority::load(&mesh.pki()).unwrap());
+    let of_node = CertFiles::write(&mesh.pki(), "old", &authority.issue(Role::Node, "old", 30).unwrap());
+    let features = Vec::from_iter(FeatureNames::own().iter().filter(|it| *it != "self-healing").map(str::to_owned));
+    let node = NodeHello {
+        node: NodeId(7),
+        incarnation: Hlc(u64::MAX >> 1),
+        name: "old".to_owned(),
+        zone: "z".to_owned(),
+        address: "127.0.0.1:9".parse().unwrap(),
+        shards: 1,
+        version: "0.1.3".to_owned(),
+        features: features.into(),
     };
-    let old_backup = |file: &str| {
-        let command = mesh.command(&mesh.seeds(), &mesh.admin, &["backup", "default", file]);
-        finish(with_binary(&command, version, mesh.home()), LIMIT).done();
-    };
-    let headers = || {
-        let of = |node: &Node| node.status().ok()?["stats"]["old_client_headers"].as_u64();
-        mesh.nodes.iter().filter_map(of).sum::<u64>()
-    };
-    grow(0..100);
-    old_backup("whole");
-    grow(100..200);
-    mesh.admin(&["backup", "default", "today"]).done();
-    // Statistics that have one of these touches also have the backups. Each node decides some of them.
-    (0..64).for_each(|key| drop(Client::connect(port(&mesh.nodes[0])).ask(&format!("EXPIRE absent{key} 1"))));
-    for node in &mesh.nodes {
-        wait_until("new statistics", || node.status().is_ok_and(|it| it["stats"]["touches"].as_u64() > Some(0)));
-    }
-    assert_eq!(headers(), 0, "both backups are whole");
-    old_backup("header");
-    wait_until("a node to count the header", || headers() > 0);
-    let checked = mesh.admin(&["check"]).ended(1).out;
-    assert!(checked.contains("a collection above 8 MiB") && checked.contains("repeat the backup"), "{checked}");
-    assert!(mesh.nodes.iter().any(|node| node.said().contains("its backup lacks the elements")));
-}
+    let hello = Hello { node: Some(node), ..raw::hello(&of_node) }.to_bytes();
+    let refusal = run("a refusal", async { RawClient::open_saying(address, &of_node, &hello).await.err() }).unwrap();
+    assert!(refusal.contains("first upgrade to 0.1.4, and run `meshwork upgrade finalize`"), "{refusal}");
+    mesh.nodes[0].says(&["node old runs a version before 0.1.4"]);
 
-/// The data that the first release left in `data_dir`.
-fn stored() -> Vec<(&'static str, String, Option<String>)> {
-    let mut held = vec![
-        ("log", "ключ 鍵".to_owned(), Some("Zürich".to_owned())),
-        ("log", "large".to_owned(), Some("x".repeat(100_000))),
-        ("flushed", "gone".to_owned(), None),
-        ("flushed", "kept".to_owned(), Some("after".to_owned())),
-    ];
-    for namespace in ["log", "fsync"] {
-        let value = |number: u32| (!number.is_multiple_of(10)).then(|| format!("value {number} of {namespace}"));
-        held.extend((0..30).map(|number| (namespace, format!("key-{number}"), value(number))));
-    }
-    held
-}
-
-#[test]
-fn a_data_directory_of_the_first_release_opens_with_all_its_data() {
-    let home = tempfile::tempdir().expect("a temporary directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/format-1.tar.gz");
-    let mut unpack = clean("tar".as_ref(), home.path());
-    unpack.arg("-xzf").arg(archive);
-    finish(unpack, LIMIT).done();
-    alone(home.path(), &["cert", "node", "*", "--dir", "pki"]).done();
-    alone(home.path(), &["cert", "client", "app", "--dir", "pki"]).done();
-    let address = format!("127.0.0.1:{}", udp_block(2));
-    let mut command = binary(home.path());
-    command.arg("serve");
-    let listen = format!("transport.listen={address}");
-    for set in [
-        "cluster.name=format-1",
-        "cluster.bootstrap_expect=1",
-        "node.name=mesh-0",
-        "node.shards=2",
-        "node.data_dir=data",
-        "tls.ca=pki/ca.pem",
-        "tls.cert=pki/node.pem",
-        "tls.key=pki/node.key",
-        "memory.limit=128MiB",
-        "http.listen=off",
-        &listen,
-    ] {
-        command.args(["--set", set]);
-    }
-    let _node = Process::start("mesh-0", command, home.path().join("log"));
-    let pki = home.path().join("pki");
-    let tls = || Tls::files(pki.join("ca.pem"), pki.join("app.pem"), pki.join("app.key"));
-    let read = || {
-        run("reads", async {
-            let client = meshwork_client::Mesh::builder().seeds([&address]).tls(tls()).connect().await?;
-            let mut found = Vec::new();
-            for (namespace, key, _) in stored() {
-                found.push(client.namespace(namespace).get(&key).await?);
-            }
-            Ok(found)
-        })
+    let (namespace, consistency, options) = (NamespaceId::of("default"), Default::default(), Default::default());
+    let get = Request {
+        id: 2,
+        deadline_ms: 9_000,
+        sent: 0,
+        consistency,
+        namespace,
+        key: b"k",
+        op: Op::Get,
+        vote: None,
+        options,
     };
-    let found =
-        wait_for(LIMIT, "the node to serve", || read().map_err(|error: meshwork_client::Error| error.to_string()));
-    for ((namespace, key, value), found) in stored().into_iter().zip(found) {
-        let found = found.map(|found| String::from_utf8_lossy(&found).into_owned());
-        assert!(found == value, "{key} in {namespace} is not as it was stored: {found:?}");
-    }
+    let frame = run("a reply", async {
+        let (mut client, mut frame) = (RawClient::open(address, &mesh.client).await.unwrap(), Default::default());
+        get.encode(&mut frame);
+        client.send(&frame).await.unwrap();
+        client.frame().await.unwrap()
+    });
+    let reply = raw::reply_in(&frame).unwrap();
+    assert!(matches!(reply.body, ReplyBody::Text(text) if text.contains("upgrade it to 0.1.4")), "{reply:?}");
 }
