@@ -108,7 +108,7 @@ impl<'a> Evidence<'a> {
         self.spans.iter().any(|span| span.condition == Condition::HintsFull && span.from <= t)
     }
 
-    /// The conditions of `holders`. Hints are no fault, and excuse nothing else.
+    /// The conditions of `holders`, without `HintsFull`, which is no fault.
     pub fn spans(&self, holders: &Holders) -> impl Iterator<Item = &Span> + Clone {
         self.spans.iter().filter(move |span| holders.has(span.machine) && span.condition != Condition::HintsFull)
     }

@@ -187,7 +187,7 @@ fn request<'a>(id: u64, key: &'a [u8], op: Op<'a>) -> Request<'a> {
         key,
         op,
         vote: None,
-        options: Default::default(),
+        options: meshwork_core::wire::RequestOptions { reads_pages: true, ..Default::default() },
     }
 }
 
