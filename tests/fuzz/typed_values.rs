@@ -70,7 +70,7 @@ pub(crate) fn check(input: &[u8]) {
     let joined = join(&held, &arriving);
     assert_eq!(join(&arriving, &held), joined, "a join is commutative");
     let _ = (merged(&held, &arriving, joined), unseen(&held, &arriving), includes(&held, &arriving));
-    let _ = (MutationResult::decode(bytes), mutation::is_query(bytes), mutation::feature_of(bytes));
+    let _ = (MutationResult::decode(bytes), mutation::is_query(bytes));
     let _ = Patch::decode(bytes).map(|patch| patch.apply(&held, version(102)));
     let Some(mutation) = Mutation::decode(bytes) else { return };
     // Bytes are compared, because a score may be NaN.
