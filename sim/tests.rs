@@ -67,6 +67,12 @@ const FOUND: [(u64, &str); 47] = [
     (0x8_20d9, "S31: the checker took the adopted ghost of an expired value for an eviction"),
 ];
 
+/// S23: a full shard with an SSD tier wrote more watermarks at once than the disk's reserve of memory holds.
+#[test]
+fn the_seed_that_passed_the_memory_limit_stays_clean() {
+    assert_eq!(run(&Plan::of_seed(0x313, None), &Recording::default()).findings, []);
+}
+
 #[test]
 fn seeds_that_found_a_bug_stay_clean() {
     for (seed, what) in FOUND {

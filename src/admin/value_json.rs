@@ -151,16 +151,7 @@ mod tests {
     fn made(kind: Kind, pairs: &[(&[u8], &[u8])]) -> Vec<u8> {
         let edit =
             Mutation { kind, change: MutationOp::Put { pairs: pairs.to_vec().into(), only: PutCondition::default() } };
-        let base = Base {
-            entry: None,
-            wall: Wall(1),
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: true,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours: true, ..Base::new(None, Wall(1)) };
         run(&edit, &base, Version::default()).unwrap().1.unwrap().encode().unwrap()
     }
 

@@ -84,16 +84,7 @@ pub(crate) struct Target {
 /// The encoded size of the collection that `edit` creates.
 fn bytes_of(edit: &Mutation<'_>) -> usize {
     let at = Version { hlc: Hlc(u64::MAX / 2), actor: ActorId(u64::MAX) };
-    let base = Base {
-        entry: None,
-        wall: Wall(0),
-        forgotten: Version::ZERO,
-        is_refill: false,
-        ours: false,
-        resumes: None,
-        merge_time: None,
-        expires_at: None,
-    };
+    let base = Base::new(None, Wall(0));
     let made = run(edit, &base, at).ok().and_then(|(_, typed)| typed);
     made.map_or(0, |typed| typed.encode().map_or(usize::MAX, |bytes| bytes.len()))
 }

@@ -116,15 +116,6 @@ impl FrameReader {
         Ok(Some(Frames { decoder: &mut self.decoder, chunks: &mut self.chunks[..] }))
     }
 
-    /// Hands every batch to `handle` until the peer finishes the stream or sends something other than a frame. `handle`
-    /// takes all frames and then flushes each touched link once.
-    pub async fn for_each_batch(&mut self, mut handle: impl FnMut(Frames<'_>)) -> Result<(), FrameError> {
-        while let Some(frames) = self.batch().await? {
-            handle(frames);
-        }
-        Ok(())
-    }
-
     /// Waits for one frame and copies it: for handshakes. `None` when the stream is finished.
     pub async fn one(&mut self) -> Result<Option<Bytes>, FrameError> {
         loop {

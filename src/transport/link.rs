@@ -239,11 +239,6 @@ impl Link {
         self.0.connection.set_windows(bytes);
     }
 
-    /// Waits until at most `bytes` are queued on `bulk`, or the link has ended: paces senders of streams.
-    pub async fn bulk_below(&self, bytes: usize) {
-        self.0.bulk.drained(bytes).await;
-    }
-
     /// Sends a datagram of at most `DATAGRAM_BYTES_MAX` bytes; older ones are dropped when the buffer is full.
     pub fn send_datagram(&self, payload: &[u8]) -> Result<(), DatagramError> {
         if payload.len() > DATAGRAM_BYTES_MAX {

@@ -24,8 +24,8 @@ pub(crate) struct Outbox {
     queue: Mutex<Queue>,
     /// The writer has frames or a new state to take. Without that it takes no lock, which an encoder may hold for long.
     is_flushed: AtomicBool,
-    /// Signals the writer's progress.
-    wrote: Notify,
+    /// Signals the end of the stream.
+    ended: Notify,
     activity: Arc<Activity>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum OutboxState {
 
 impl Outbox {
     pub(crate) fn new(activity: Arc<Activity>) -> Arc<Self> {
-        Arc::new(Self { queue: Mutex::default(), is_flushed: AtomicBool::new(false), wrote: Notify::new(), activity })
+        Arc::new(Self { queue: Mutex::default(), is_flushed: AtomicBool::new(false), ended: Notify::new(), activity })
     }
 
     /// Appends the frame that `encode` writes. A frame above `limit` goes to `overflow`, when that is given and takes
@@ -138,8 +138,6 @@ impl Outbox {
         let mut queue = self.lock();
         queue.queued = queue.queued.saturating_sub(bytes);
         queue.taken += bytes as u64;
-        drop(queue);
-        self.wrote.notify_waiters();
     }
 
     /// Bytes the connection has not taken yet.
@@ -152,11 +150,6 @@ impl Outbox {
         self.lock().taken
     }
 
-    /// Waits until at most `bytes` are queued, or the stream has ended.
-    pub(crate) async fn drained(&self, bytes: usize) {
-        self.until(|queue| queue.queued <= bytes || queue.state == OutboxState::Over).await;
-    }
-
     /// Takes no more frames, writes all that are queued, and waits until the peer acknowledged them or is gone.
     pub(crate) async fn finish(&self, connection: &Connection) {
         {
@@ -167,7 +160,11 @@ impl Outbox {
         }
         self.is_flushed.store(true, Ordering::Release);
         connection.wake();
-        self.until(|queue| queue.state == OutboxState::Over).await;
+        // Created before the check, so that it misses no end in between.
+        let ended = self.ended.notified();
+        if self.lock().state != OutboxState::Over {
+            ended.await;
+        }
     }
 
     /// Drops everything and ends the writer.
@@ -175,20 +172,7 @@ impl Outbox {
         let mut queue = self.lock();
         *queue = Queue { state: OutboxState::Over, ..Queue::default() };
         drop(queue);
-        self.wrote.notify_waiters();
-    }
-
-    async fn until(&self, reached: impl Fn(&Queue) -> bool) {
-        loop {
-            let wrote = self.wrote.notified();
-            tokio::pin!(wrote);
-            // Registered before the check, or a change in between would be missed.
-            wrote.as_mut().enable();
-            if reached(&self.lock()) {
-                return;
-            }
-            wrote.await;
-        }
+        self.ended.notify_waiters();
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {

@@ -34,16 +34,7 @@ fn apply(
     number: u64,
     merge_time: Option<MergeTime>,
 ) -> Option<(MutationResult, Option<Vec<u8>>)> {
-    let base = Base {
-        entry,
-        wall: WALL,
-        forgotten: Version::ZERO,
-        is_refill: false,
-        ours: false,
-        resumes: None,
-        merge_time,
-        expires_at: None,
-    };
+    let base = Base { merge_time, ..Base::new(entry, WALL) };
     let (result, typed) = mutation::run(mutation, &base, version(number)).ok()?;
     Some((result, typed.and_then(|typed| typed.encode())))
 }

@@ -7,30 +7,16 @@ use crate::manage::mesh_settings;
 use crate::manage::namespaces::{self, object};
 use crate::{Error, members, rpc, units};
 use meshwork_client::{ClientControl, ControlReply, ErrorKind, Mesh};
-use meshwork_core::namespace::{Eviction, MergeMode, Namespace, Reads, SendMode};
+use meshwork_core::namespace::{Eviction, MergeMode, Namespace, Reads, SETTING_NAMES, SendMode};
 use meshwork_core::wire::control::SettingsReport;
 use serde_json::{Map, Value};
 
-/// The settings that can change, in display order.
-const SETTINGS: [&str; 16] = [
-    "r",
-    "w",
-    "mode",
-    "reads",
-    "ttl_default",
-    "ttl_max",
-    "value_max",
-    "memory_max",
-    "hit_target",
-    "eviction",
-    "trim_acked",
-    "readers",
-    "writers",
-    "regions",
-    "send",
-    "merge",
-];
+/// The settings that cannot change.
 const FIXED: [&str; 4] = ["name", "kind", "n", "ack"];
+
+fn changeable() -> impl Iterator<Item = &'static str> {
+    SETTING_NAMES.iter().copied().filter(|name| !FIXED.contains(name))
+}
 
 /// A change with a description of its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,12 +104,11 @@ fn judge(before: Namespace, settings: Map<String, Value>) -> Result<Prepared, Er
     let invalid = |what: String, next: &str| Error::Invalid { what, next: next.to_owned() };
     let mut fields = object(&before);
     for (setting, value) in settings {
-        let known = SETTINGS.contains(&setting.as_str());
-        if !known && !FIXED.contains(&setting.as_str()) {
-            let next = format!("name one of {}", SETTINGS.join(", "));
+        if !SETTING_NAMES.contains(&setting.as_str()) {
+            let next = format!("name one of {}", Vec::from_iter(changeable()).join(", "));
             return Err(invalid(format!("there is no setting {setting:?}"), &next));
         }
-        if !known && fields[&setting] != value {
+        if FIXED.contains(&setting.as_str()) && fields[&setting] != value {
             let next =
                 "create another namespace with it, and move the entries with `meshwork backup` and `meshwork restore`";
             return Err(invalid(format!("{setting} is fixed when a namespace is created"), next));
@@ -158,11 +143,8 @@ fn effect(before: &Namespace, after: &Namespace) -> String {
 /// Settings that differ, each with its values, as `from 2 to 1`.
 pub(crate) fn differences(before: &Namespace, after: &Namespace) -> Vec<(&'static str, String)> {
     let (old, new) = (object(before), object(after));
-    let changed = SETTINGS.iter().filter(|setting| old[**setting] != new[**setting]);
-    let from_to = |setting: &&'static str| {
-        (*setting, format!("from {} to {}", words(setting, &old[*setting]), words(setting, &new[*setting])))
-    };
-    changed.map(from_to).collect()
+    let changed = changeable().filter(|setting| old[*setting] != new[*setting]);
+    changed.map(|it| (it, format!("from {} to {}", words(it, &old[it]), words(it, &new[it])))).collect()
 }
 
 fn words(setting: &str, value: &Value) -> String {

@@ -139,8 +139,10 @@ impl Wire {
     }
 }
 
+#[derive(Default)]
 enum Phase {
     /// No request has needed the link yet.
+    #[default]
     Idle,
     /// The link is in a handshake, or in the backoff before one.
     Dialing,
@@ -158,6 +160,7 @@ impl Phase {
     }
 }
 
+#[derive(Default)]
 struct State {
     phase: Phase,
     pending: PendingRequests,
@@ -221,20 +224,7 @@ pub(crate) enum SubmitError {
 
 impl Connection {
     pub(crate) fn new(address: SocketAddr, time: Arc<MeshClock>) -> Self {
-        let state = State {
-            phase: Phase::Idle,
-            pending: PendingRequests::default(),
-            unsent: 0,
-            dirty: false,
-            heard: 0,
-            probed: 0,
-            last_error: None,
-            node: None,
-            nudged: false,
-            answers: 0,
-            stop_notice: None,
-            all_answered: false,
-        };
+        let state = State::default();
         Self {
             address,
             time,
@@ -648,26 +638,7 @@ impl State {
                 }
             }
             FrameType::Unsupported => Err(Failure::Unsupported),
-            FrameType::Request
-            | FrameType::Replicate
-            | FrameType::Replicated
-            | FrameType::Read
-            | FrameType::ReadReply
-            | FrameType::Forward
-            | FrameType::ForwardReply
-            | FrameType::Exchange
-            | FrameType::StreamRequest
-            | FrameType::StreamChunk
-            | FrameType::Lock
-            | FrameType::Unlock
-            | FrameType::Pull
-            | FrameType::Pulled
-            | FrameType::Backlog
-            | FrameType::Region
-            | FrameType::Decided
-            | FrameType::Extend
-            | FrameType::Lease
-            | FrameType::Publish => {
+            _ => {
                 return Err(DecodeError::Malformed("a node sends replies to its clients, nothing else"));
             }
         };

@@ -295,16 +295,18 @@ async fn accept(endpoint: Endpoint, node: Arc<FakeNode>, index: usize, routing: 
 }
 
 async fn serve(parts: Established, node: &FakeNode, routing: &Routing, store: &Store) {
-    let Established { link, mut small, mut bulk, .. } = parts;
-    let each = |mut frames: meshwork_transport::Frames<'_>| {
-        node.batches.fetch_add(1, Ordering::SeqCst);
-        while let Some(frame) = frames.next() {
-            answer(frame, &link, node, routing, store);
+    let Established { link, small, bulk, .. } = parts;
+    let read = async |mut reader: meshwork_transport::FrameReader| {
+        while let Ok(Some(mut frames)) = reader.batch().await {
+            node.batches.fetch_add(1, Ordering::SeqCst);
+            while let Some(frame) = frames.next() {
+                answer(frame, &link, node, routing, store);
+            }
+            link.flush();
         }
-        link.flush();
     };
     // Either stream's end is the link's.
-    let _ = tokio::join!(small.for_each_batch(each), bulk.for_each_batch(each));
+    tokio::join!(read(small), read(bulk));
 }
 
 fn answer(frame: &[u8], link: &Link, node: &FakeNode, routing: &Routing, store: &Store) {

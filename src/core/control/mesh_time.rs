@@ -67,7 +67,7 @@ pub struct PeerPresence {
 }
 
 /// The time of one node, and the samples behind it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ClockWatch {
     peers: PeerClocks,
     /// This machine's wall clock minus monotonic time.
@@ -99,24 +99,7 @@ pub struct ClockWatch {
 impl ClockWatch {
     /// Starts without a time. The clock of the last process may have reached `floor`.
     pub fn new(floor: Hlc, incarnation: Hlc) -> Self {
-        Self {
-            peers: PeerClocks::default(),
-            machine: None,
-            time: None,
-            trust: Trust::None,
-            offered_at: None,
-            is_guess: false,
-            waits: None,
-            urgent: false,
-            urged_at: None,
-            jumped_at: Mono::default(),
-            ahead: None,
-            floor,
-            newest_stored: Wall(0),
-            incarnation,
-            requested: Hlc::default(),
-            stored: Hlc::default(),
-        }
+        Self { floor, incarnation, ..Self::default() }
     }
 
     /// Takes the newest version in the store.

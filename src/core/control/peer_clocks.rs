@@ -46,9 +46,10 @@ impl OffsetRange {
 }
 
 /// How reliable a node's time is for others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Trust {
     /// The node just started and has no time yet.
+    #[default]
     None,
     /// The node uses its machine's clock and has compared it with no other.
     Own,

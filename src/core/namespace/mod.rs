@@ -100,6 +100,30 @@ pub struct Namespace {
 // `check` rejects a `hit_target` that is no number.
 impl Eq for Namespace {}
 
+/// The names of all settings, in display order.
+pub const SETTING_NAMES: &[&str] = &[
+    "name",
+    "kind",
+    "n",
+    "r",
+    "w",
+    "mode",
+    "reads",
+    "ttl_default",
+    "ttl_max",
+    "value_max",
+    "memory_max",
+    "hit_target",
+    "eviction",
+    "trim_acked",
+    "ack",
+    "readers",
+    "writers",
+    "regions",
+    "send",
+    "merge",
+];
+
 fn register() -> NamespaceKind {
     NamespaceKind::Register
 }

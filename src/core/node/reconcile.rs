@@ -223,8 +223,12 @@ impl Node {
         let Some(layout) = self.replicated.layout() else { return };
         let (roles, layouts) = (self.replicated.roles(), self.replicated.layouts());
         let mut wanted = self.facts().wanted(now.mono);
-        if self.config.cluster.manual_layout {
+        let is_stranded = self.may_strand_data();
+        if self.config.cluster.manual_layout || is_stranded {
             wanted = next_layout::uncommitted(layout, &wanted);
+        }
+        if is_stranded {
+            return self.propose(Layout::derive(epoch, n, partitions, &wanted));
         }
         if wanted.is_empty() || layout.matches(&wanted) {
             self.differs_since = None;
@@ -247,6 +251,13 @@ impl Node {
             self.differs_since = None;
             self.propose(Layout::derive(epoch, n, partitions, &wanted));
         }
+    }
+
+    /// Whether all new owners of a partition may have been removed before they had it. The transition does not wait
+    /// for them, so its end would drop the last copies. A layout without them takes its place.
+    fn may_strand_data(&self) -> bool {
+        let lost = self.replicated.layouts().removed_before_sync(self.replicated.roles());
+        lost > 0 && self.replicated.namespaces().iter().any(|(_, namespace)| usize::from(namespace.n) <= lost)
     }
 
     /// Whether the staged changes of roles have waited long enough for more.

@@ -298,27 +298,9 @@ impl Replica {
             Lookup::Ghost(_) | Lookup::Absent => None,
         };
         let version = entry.filter(|entry| entry.is_live(wall)).map_or(Version::ZERO, |entry| entry.version);
-        let base = Base {
-            entry,
-            wall,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: false,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base::new(entry, wall);
         if entry.is_some_and(|entry| entry.is_large()) {
-            let base = Base {
-                entry: self.held(slot, key),
-                wall,
-                forgotten: Version::ZERO,
-                is_refill: false,
-                ours: false,
-                resumes: None,
-                merge_time: None,
-                expires_at: None,
-            };
+            let base = Base::new(self.held(slot, key), wall);
             return self
                 .setting(key)
                 .run(self.large(slot, key), query, &base, version)

@@ -166,6 +166,14 @@ impl LayoutHistory {
         self.stages.below(stage).filter(|node| is_tracked(*node, roles)).collect()
     }
 
+    /// The number of removed members that lack their partitions of a transition's new layout. Zero once a member is
+    /// skipped, because the transition then gives up data anyway.
+    pub fn removed_before_sync(&self, roles: &RoleMap) -> usize {
+        let ([_, newest], true) = (&self.layouts[..], self.skipped.is_empty()) else { return 0 };
+        let is_lost = |node: &NodeId| !is_tracked(*node, roles) && newest.member(*node).is_some();
+        self.stages.below(Stage::Synced).filter(is_lost).count()
+    }
+
     /// Whether every member that is not removed came to `stage`; `false` without a layout or without such a member.
     pub fn all_at(&self, stage: Stage, roles: &RoleMap) -> bool {
         !self.stages.below(stage).any(|node| is_tracked(node, roles))

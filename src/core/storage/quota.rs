@@ -23,7 +23,7 @@ use crate::{id::KeyHash, time::Wall, value::Hlc};
 const QUOTA_RESERVE_SHARE: u64 = 10;
 
 /// The settings and statistics of a namespace in the memtable.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Namespace {
     pub(super) evictable: bool,
     pub(super) volatile: super::memtable::VolatileShare,
@@ -62,27 +62,7 @@ pub(super) struct Namespace {
 impl Namespace {
     /// Without entries and without a limit.
     pub(super) fn new(evictable: bool, copies: u8) -> Self {
-        Self {
-            evictable,
-            volatile: Default::default(),
-            copies,
-            stored: false,
-            trims_streams: false,
-            flush_timestamp: Hlc::default(),
-            retired: Hlc::default(),
-            swept: None,
-            repaired_by: Wall(0),
-            bytes: 0,
-            quota: u64::MAX,
-            deleted: 0,
-            buried: 0,
-            absent: 0,
-            counters: 0,
-            large: 0,
-            evictions: 0,
-            hand: ClockHand::default(),
-            searched_at: Wall(0),
-        }
+        Self { evictable, copies, quota: u64::MAX, ..Self::default() }
     }
 
     /// Bytes of entries that clients can never see again.

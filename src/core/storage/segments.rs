@@ -18,9 +18,10 @@ use std::collections::VecDeque;
 
 /// The queue of a segment. A record may be in a queue of another class, for example a value that expired into a
 /// tombstone. The record's own flags then decide.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub(super) enum Class {
     /// Evictable values on probation.
+    #[default]
     Small = 0,
     /// Evictable values that were used again.
     Main = 1,
@@ -38,7 +39,7 @@ pub(super) const CLASSES: [Class; 5] = [Class::Small, Class::Main, Class::Tombst
 pub(super) type Handle = u32;
 
 /// A summary of a segment.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Segment {
     /// Bytes appended, dead ones too.
     pub(super) used: u32,
@@ -63,19 +64,7 @@ pub(super) struct Segment {
 
 impl Segment {
     fn empty(class: Class, generation: u32) -> Self {
-        Self {
-            used: 0,
-            dead: 0,
-            slack: 0,
-            pinned: 0,
-            generation,
-            due: u64::MAX,
-            live_until: u64::MAX,
-            release_at: u64::MAX,
-            namespaces: 0,
-            has_values: false,
-            class,
-        }
+        Self { generation, due: u64::MAX, live_until: u64::MAX, release_at: u64::MAX, class, ..Self::default() }
     }
 }
 
@@ -85,6 +74,7 @@ pub(super) fn namespace_bit(namespace: u16) -> u64 {
 }
 
 /// The segments of one memtable.
+#[derive(Default)]
 pub(super) struct Log {
     segment_bytes: u32,
     data: Vec<Box<[u8]>>,
@@ -139,20 +129,7 @@ impl Log {
 
     /// An empty log with segments that suit a limit of `limit` bytes.
     pub(super) fn new(limit: u64) -> Self {
-        Self {
-            segment_bytes: Self::segment_bytes_for(limit),
-            data: Vec::new(),
-            segments: Vec::new(),
-            free: Vec::new(),
-            queues: Default::default(),
-            open: [None; CLASSES.len()],
-            spare: None,
-            class_bytes: [0; CLASSES.len()],
-            class_dead: [0; CLASSES.len()],
-            class_slack: [0; CLASSES.len()],
-            allocated: 0,
-            classes: Class::Stubs as usize,
-        }
+        Self { segment_bytes: Self::segment_bytes_for(limit), classes: Class::Stubs as usize, ..Self::default() }
     }
 
     /// Allows `Class::Stubs`, before the first append.

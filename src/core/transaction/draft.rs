@@ -451,16 +451,7 @@ impl Draft {
             body: Body::Value(value),
         });
         let ours = entry.is_some_and(|entry| entry.version.actor == actor);
-        let base = Base {
-            entry,
-            wall: self.fields_at,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours, ..Base::new(entry, self.fields_at) };
         let (mut changes, mut count, mut sum, time) = (Vec::new(), 0, 0, self.setting.merge_time(base.wall));
         let ran = run_noting(mutation, &base, version, |before, changed, added| {
             let derived = rules.has_merge_rules.then(|| derived_writes(&mutation.change, before, changed, time));

@@ -157,16 +157,8 @@ impl<'a> Effect<'a> {
         let apply = |held: Option<&Entry<'_>>, last: Option<Version>| {
             let ours = last.is_some() && last == held.map(|held| held.version);
             let (forgotten, resumes) = (reserved.forgotten, last.filter(|_| !ours));
-            let base = Base {
-                entry: held.copied(),
-                wall: Wall(0),
-                forgotten,
-                is_refill: reserved.is_refill,
-                ours,
-                resumes,
-                merge_time: None,
-                expires_at: None,
-            };
+            let base =
+                Base { forgotten, is_refill: reserved.is_refill, ours, resumes, ..Base::new(held.copied(), Wall(0)) };
             if let Some(tree) = tree {
                 let (value, expires_at) = tree(&mutation, &base)?;
                 return Some((entry(Some(value.into()), expires_at), None));

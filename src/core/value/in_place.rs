@@ -167,16 +167,7 @@ mod tests {
             let body = Body::Value(value);
             Entry { version, expires_at: None, hold_until: None, body }
         });
-        let base = Base {
-            entry,
-            wall: Wall(0),
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: true,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours: true, ..Base::new(entry, Wall(0)) };
         let (answer, typed) = run_anew(mutation, &base, at).unwrap();
         (answer, typed.map(|typed| typed.encode().unwrap()))
     }

@@ -79,16 +79,7 @@ impl Replica {
         let held = self.held.take();
         let entry = held.as_ref().map(OwnedEntry::as_entry);
         let ours = entry.is_some_and(|entry| entry.version.actor == self.actor);
-        let base = Base {
-            entry,
-            wall: NOW,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours, ..Base::new(entry, NOW) };
         let (answer, typed) = run(mutation, &base, at).expect("all edits are of one kind");
         let made = typed.map(|typed| OwnedEntry {
             version: at,
@@ -283,16 +274,7 @@ fn entry(at: u64, body: Body<'_>) -> Entry<'_> {
 fn hash(base: Option<Entry<'_>>, at: u64, name: &[u8]) -> Vec<u8> {
     let pairs = Pairs::one(name, b"v");
     let mutation = Mutation { kind: Kind::Hash, change: MutationOp::Put { pairs, only: PutCondition::default() } };
-    let base = Base {
-        entry: base,
-        wall: NOW,
-        forgotten: Version::ZERO,
-        is_refill: false,
-        ours: false,
-        resumes: None,
-        merge_time: None,
-        expires_at: None,
-    };
+    let base = Base::new(base, NOW);
     let at = Version { hlc: Hlc(at), actor: ActorId(at) };
     run(&mutation, &base, at).unwrap().1.unwrap().encode().unwrap()
 }
@@ -334,16 +316,7 @@ fn a_counter_that_gets_an_expiry_after_each_addition_stays_small() {
     let mut sizes = BTreeSet::new();
     for at in 1..50 {
         let added = held.as_ref().map(|(version, value)| Entry { version: *version, ..entry(at, Body::Value(value)) });
-        let base = Base {
-            entry: added,
-            wall: NOW,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: true,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours: true, ..Base::new(added, NOW) };
         let value = run(&mutation, &base, stamp(2 * at)).unwrap().1.unwrap().encode().unwrap();
         let value =
             expiring(&value, Some(stamp(2 * at)), stamp(2 * at + 1), Some(NOW + Duration::from_secs(at))).unwrap();
@@ -370,16 +343,7 @@ fn a_number_that_both_sides_of_a_partition_add_to_counts_once() {
     let text = entry(20, Body::Value(b"5"));
     let side = |at: u64| {
         let mutation = Mutation { kind: Kind::Counter, change: MutationOp::Add(1) };
-        let base = Base {
-            entry: Some(text),
-            wall: NOW,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: true,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours: true, ..Base::new(Some(text), NOW) };
         let (answer, typed) = run(&mutation, &base, Version { hlc: Hlc(at), actor: ActorId(at) }).unwrap();
         assert_eq!(answer, MutationResult::Number(6));
         typed.unwrap().encode().unwrap()
@@ -397,16 +361,7 @@ fn a_total_that_fits_is_right_whatever_its_parts_add_up_to() {
     for (at, amount, total) in [(2, i64::MIN, i64::MIN + 10), (3, -9, i64::MIN + 1), (4, i64::MAX, 0)] {
         let mutation = Mutation { kind: Kind::Counter, change: MutationOp::Add(amount) };
         let entry = Some(Entry { version: held.0, ..entry(at, Body::Value(&held.1)) });
-        let base = Base {
-            entry,
-            wall: NOW,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: true,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours: true, ..Base::new(entry, NOW) };
         let (answer, typed) = run(&mutation, &base, stamp(at)).unwrap();
         assert_eq!(answer, MutationResult::Number(total));
         let value = typed.unwrap().encode().unwrap();
@@ -422,16 +377,7 @@ fn an_edit_of_one_version_leaves_any_other_alone() {
     let run_on = |entry, version| {
         let change = Box::new(MutationOp::Remove(vec![b"a"]));
         let mutation = Mutation { kind: Kind::Hash, change: MutationOp::IfVersion { version, change } };
-        let base = Base {
-            entry,
-            wall: NOW,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: false,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base::new(entry, NOW);
         run(&mutation, &base, Version { hlc: Hlc(9), actor: ActorId(9) }).unwrap().0
     };
     let other = Some(entry(6, Body::Tombstone).version);

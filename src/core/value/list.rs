@@ -311,16 +311,7 @@ mod tests {
                 body: Body::Value(value),
             });
             self.clock += 1;
-            let base = Base {
-                entry,
-                wall: Wall(0),
-                forgotten: Version::ZERO,
-                is_refill: false,
-                ours: true,
-                resumes: None,
-                merge_time: None,
-                expires_at: None,
-            };
+            let base = Base { ours: true, ..Base::new(entry, Wall(0)) };
             let mutation = Mutation { kind: Kind::List, change: crate::value::MutationOp::List(change) };
             let (answer, typed) = run(&mutation, &base, stamp(self.clock)).expect("it is a list");
             let made = typed.map(|typed| typed.encode().expect("one run fits"));

@@ -313,7 +313,13 @@ pub struct Base<'a> {
     pub expires_at: Option<Wall>,
 }
 
-impl Base<'_> {
+impl<'a> Base<'a> {
+    /// A copy that another process wrote, with no forgotten deletes and no merge rules.
+    pub fn new(entry: Option<Entry<'a>>, wall: Wall) -> Self {
+        let (forgotten, resumes, merge_time, expires_at) = (Version::ZERO, None, None, None);
+        Self { entry, wall, forgotten, is_refill: false, ours: false, resumes, merge_time, expires_at }
+    }
+
     /// The last mutation of the run that the next one continues.
     pub(super) fn continued_run(&self) -> Option<Version> {
         self.resumes.or(self.entry.filter(|_| self.ours).map(|entry| entry.version))

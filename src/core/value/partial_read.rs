@@ -111,16 +111,7 @@ mod tests {
                 Entry { version: *version, expires_at: None, hold_until: None, body }
             });
             let wall = crate::time::Wall(0);
-            let base = Base {
-                entry,
-                wall,
-                forgotten: Version::ZERO,
-                is_refill: false,
-                ours: true,
-                resumes: None,
-                merge_time: None,
-                expires_at: None,
-            };
+            let base = Base { ours: true, ..Base::new(entry, wall) };
             let value = run(&mutation, &base, stamp(at, actor)).unwrap().1.unwrap().encode().unwrap();
             held = Some((stamp(at, actor), value));
         }

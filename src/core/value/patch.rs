@@ -102,14 +102,9 @@ impl<'a> Patch<'a> {
         let mutation = Mutation::decode(self.mutation)?;
         // The coordinator found the value live at its time, so it does not expire here.
         let base = Base {
-            entry: Some(*held),
-            wall: self.wall,
-            forgotten: Version::ZERO,
-            is_refill: false,
             ours: self.ours,
-            resumes: None,
             merge_time: self.has_merge_rules.then_some(MergeTime { wall: self.wall, is_session: self.is_session }),
-            expires_at: None,
+            ..Base::new(Some(*held), self.wall)
         };
         let typed = run(&mutation, &base, at).ok()?.1?;
         if typed.sum_of(at) == self.sum { typed.encode() } else { None }
@@ -135,16 +130,7 @@ mod tests {
             Mutation { kind: Kind::Hash, change: MutationOp::Put { pairs, only: PutCondition::default() } }.encode()
         };
         let run_on = |held: Option<Entry<'_>>, mutation: &[u8], at| {
-            let base = Base {
-                entry: held,
-                wall: Wall(0),
-                forgotten: Version::ZERO,
-                is_refill: false,
-                ours: true,
-                resumes: None,
-                merge_time: None,
-                expires_at: None,
-            };
+            let base = Base { ours: true, ..Base::new(held, Wall(0)) };
             run(&Mutation::decode(mutation).unwrap(), &base, at).unwrap().1.unwrap().encode().unwrap()
         };
         let before = run_on(None, &put(&fields), stamp(10));

@@ -25,7 +25,7 @@ impl LeaseScope {
 }
 
 /// Orders the messages of a holder's shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct LeaseSequence {
     /// The holder's process.
     pub process: u64,

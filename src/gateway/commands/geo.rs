@@ -238,6 +238,7 @@ struct Found {
 }
 
 /// A search with its options.
+#[derive(Default)]
 struct Search {
     center: Option<Center>,
     shape: Option<Shape>,
@@ -273,18 +274,7 @@ fn length(text: &[u8], name: &str, of_all: &str) -> Result<f64, Reply> {
 impl Search {
     /// Parses the arguments after the key. `GEORADIUS` gives center and radius by position, without keywords.
     fn new(command: SearchCommand, arguments: &[Bytes]) -> Result<Self, Reply> {
-        let mut search = Self {
-            center: None,
-            shape: None,
-            unit: 1.0,
-            up: None,
-            most: None,
-            with_distance: false,
-            with_hash: false,
-            with_position: false,
-            stores_distance: false,
-            destination: None,
-        };
+        let mut search = Self { unit: 1.0, ..Self::default() };
         let mut rest = arguments.iter();
         let searches = matches!(command, SearchCommand::Search | SearchCommand::SearchStore);
         if !searches {

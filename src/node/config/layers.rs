@@ -12,6 +12,7 @@ use super::{
 use meshwork_core::{namespace::Namespace, region::Region};
 use meshwork_transport::decode_text;
 
+use meshwork_core::namespace::SETTING_NAMES;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -187,8 +188,8 @@ impl Layers {
             };
             for key in table.keys() {
                 let name = key.get_ref().as_ref();
-                if !schema::NAMESPACE_KEYS.contains(&name) {
-                    let nearest = schema::nearest(name, schema::NAMESPACE_KEYS.iter().copied());
+                if !SETTING_NAMES.contains(&name) {
+                    let nearest = schema::nearest(name, SETTING_NAMES.iter().copied());
                     return Err(ConfigError::UnknownKey {
                         origin: at(key.span().start),
                         name: format!("namespace.{name}"),

@@ -1,8 +1,9 @@
 //! Generates `docs/reference/configuration.md` from the schema.
 
 use super::live::LIVE;
-use super::schema::{self, Kind, NAMESPACE_KEYS, SETTINGS, Setting};
+use super::schema::{self, Kind, SETTINGS, Setting};
 use crate::tests::reference::{check_page, paragraph};
+use meshwork_core::namespace::SETTING_NAMES;
 use meshwork_core::{limits, namespace::Namespace};
 
 const INTRODUCTION: &str = r#"This page lists every setting of a node. These commands help with a configuration:
@@ -270,7 +271,7 @@ fn the_configuration_reference_is_current() {
         page.extend(settings.iter().map(render_setting));
     }
     page += NAMESPACES;
-    page.extend(NAMESPACE_KEYS.iter().copied().map(render_namespace_key));
+    page.extend(SETTING_NAMES.iter().copied().map(render_namespace_key));
     page += REGIONS;
     check_page("configuration.md", "Configuration", "src/node/config/schema.rs", &page);
 }

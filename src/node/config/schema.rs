@@ -516,30 +516,6 @@ pub(crate) const SETTINGS: &[Setting] = &[
     ),
 ];
 
-/// Keys of a `[[namespace]]` table.
-pub(crate) const NAMESPACE_KEYS: &[&str] = &[
-    "name",
-    "kind",
-    "n",
-    "r",
-    "w",
-    "mode",
-    "reads",
-    "ttl_default",
-    "ttl_max",
-    "value_max",
-    "memory_max",
-    "hit_target",
-    "eviction",
-    "trim_acked",
-    "ack",
-    "readers",
-    "writers",
-    "regions",
-    "send",
-    "merge",
-];
-
 /// The setting called `section.key`.
 pub(crate) fn find(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.name == name)

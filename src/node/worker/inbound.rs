@@ -181,28 +181,7 @@ impl Worker {
                 }
             }
             FrameType::Unsupported => Ok(()),
-            FrameType::Reply
-            | FrameType::Replicate
-            | FrameType::Replicated
-            | FrameType::Read
-            | FrameType::ReadReply
-            | FrameType::Forward
-            | FrameType::ForwardReply
-            | FrameType::Exchange
-            | FrameType::StreamRequest
-            | FrameType::StreamChunk
-            | FrameType::Lock
-            | FrameType::Unlock
-            | FrameType::Pull
-            | FrameType::Pulled
-            | FrameType::Backlog
-            | FrameType::Region
-            | FrameType::Decided
-            | FrameType::Extend
-            | FrameType::Lease
-            | FrameType::Publish => {
-                Err("a client may send requests only: nodes need a certificate with the role node".to_owned())
-            }
+            _ => Err("a client may send requests only: nodes need a certificate with the role node".to_owned()),
         }
     }
 
@@ -363,25 +342,7 @@ impl Worker {
             FrameType::Request | FrameType::Reply => {
                 Err("a node's link carries no client requests: say Hello as a client for those".to_owned())
             }
-            FrameType::Replicate
-            | FrameType::Replicated
-            | FrameType::Read
-            | FrameType::ReadReply
-            | FrameType::Forward
-            | FrameType::ForwardReply
-            | FrameType::Exchange
-            | FrameType::StreamRequest
-            | FrameType::StreamChunk
-            | FrameType::Lock
-            | FrameType::Unlock
-            | FrameType::Pull
-            | FrameType::Pulled
-            | FrameType::Backlog
-            | FrameType::Region
-            | FrameType::Decided
-            | FrameType::Extend
-            | FrameType::Lease
-            | FrameType::Unsupported => match PeerMessage::decode(frame_type, id, &mut decoder) {
+            _ => match PeerMessage::decode(frame_type, id, &mut decoder) {
                 Ok(Some(PeerMessage::ForwardReply(_))) if StopNotice::of(id).is_some() => {
                     self.on_stop_notice(now, name, from.node, id);
                     Ok(())

@@ -174,7 +174,7 @@ async fn eight_mebibytes_go_over_bulk_while_small_answers() {
         assert_eq!(frame.len(), big);
         assert!(frame.iter().all(|byte| *byte == 7));
     }
-    soon("an empty queue", dialled.link.bulk_below(0)).await;
+    assert_eq!(dialled.link.queued_bytes(), 0);
     dialled.link.close(9, "done");
     let reason = soon("the close", accepted.link.closed()).await;
     assert_eq!(reason, LinkError::ClosedByPeer { code: 9, reason: "done".to_owned() });
@@ -335,7 +335,8 @@ async fn hostile_lengths_and_cut_streams_are_typed_errors() {
     ] {
         let accepting = async {
             let mut accepted = to.accept().await.unwrap().establish().await.unwrap();
-            accepted.small.for_each_batch(|mut frames| while frames.next().is_some() {}).await
+            while accepted.small.one().await?.is_some() {}
+            Ok(())
         };
         let attacking = async {
             let (endpoint, connection) =

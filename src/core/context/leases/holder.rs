@@ -89,7 +89,7 @@ impl Cover {
 }
 
 /// All leases of one shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Leases {
     shards: u16,
     last: LeaseSequence,
@@ -111,14 +111,7 @@ impl Leases {
         Self {
             shards: config.shards.max(1),
             last: LeaseSequence { process: config.actor.0, number: 0 },
-            is_eager: false,
-            demand: Default::default(),
-            leases: Vec::new(),
-            covers: Vec::new(),
-            watermark: Hlc::default(),
-            held_until: Mono(0),
-            due: None,
-            bytes: 0,
+            ..Self::default()
         }
     }
 

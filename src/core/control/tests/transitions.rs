@@ -5,6 +5,7 @@ use super::cases;
 use crate::{
     config::NodeConfig,
     id::NodeId,
+    namespace::Namespace,
     outbox::NodeEvent,
     testing::control_rig::{ControlRig, Index},
     view::Fence,
@@ -196,6 +197,24 @@ fn a_member_that_dies_half_way_is_given_up_by_removal_or_skipped_and_then_starts
             assert_eq!(rig.view(back).state, ReplicaState::Syncing, "others went on without it");
         }
     }
+}
+
+#[test]
+fn the_only_copy_of_a_key_never_moves_to_a_removed_member() {
+    let mut rig = ControlRig::new(34);
+    let nodes = mesh(&mut rig, |_| {});
+    let single = Namespace { n: 1, r: 1, w: 1, ..Namespace::new("single") };
+    assert_eq!(rig.ask(nodes[0], true, ClientControl::NamespaceCreate(Box::new(single))), ControlReply::Changed(true));
+    let joiner = rig.start(rig.config(4));
+    rig.set_moves(joiner, false);
+    assert!(rig.run_until(seconds(60), |rig| rig.view(joiner).moving).is_some());
+    rig.kill(joiner);
+    rig.run(seconds(20));
+    assert_eq!(change(&mut rig, nodes[0], LayoutChange::Remove(id(4))), ControlReply::Changed(true));
+    let has_moved = |rig: &ControlRig| nodes.iter().any(|node| epoch(rig, *node) > 1);
+    assert!(rig.run_until(seconds(60), has_moved).is_some(), "{:#?}", rig.status(nodes[0]));
+    assert!(nodes.iter().all(|node| epoch(&rig, *node) != 2), "reads went to the layout with the removed member");
+    assert!(rig.run_until(seconds(60), |rig| on(rig, &nodes, 3)).is_some(), "{:#?}", rig.status(nodes[0]));
 }
 
 #[test]

@@ -123,16 +123,7 @@ fn open_draft(
     let (setting, at) = (cx.replica.setting(key), attempt.before);
     let find = |entry| {
         // The draft has found the value live, so it does not expire here.
-        let base = Base {
-            entry,
-            wall: Wall(0),
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: false,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base::new(entry, Wall(0));
         setting.base(cx.replica.large(slot, key), kind, &base, at).ok()
     };
     let held = cx.replica.held(slot, key).filter(|_| attempt.base.is_some());

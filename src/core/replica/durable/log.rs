@@ -36,7 +36,7 @@ pub(crate) enum RecordKey {
 }
 
 /// A generous estimate of the bytes that tracking a write takes, without its key.
-const TRACKING_BYTES: u64 = size_of::<(u64, (bool, bool), RecordKey)>() as u64 + 16;
+pub(super) const TRACKING_BYTES: u64 = size_of::<(u64, (bool, bool), RecordKey)>() as u64 + 16;
 /// Memory for a tombstone that is not synced.
 const TOMBSTONE_BYTES: u64 = 32;
 /// The maximum number of tombstones tracked individually. Beyond it, all tombstones wait for the next barrier.

@@ -313,7 +313,10 @@ impl Replica {
         if !self.config.disk {
             return;
         }
-        for (slot, partition) in self.table.take_risen(RETRY_MOST) {
+        // Each record takes memory until the disk confirms it, and a full shard has only the disk's reserve.
+        let free = self.durable.set_aside.saturating_sub(self.durable.log.bytes() + self.durable.votes.bytes());
+        let most = usize::try_from(free / log::TRACKING_BYTES).map_or(RETRY_MOST, |most| most.clamp(1, RETRY_MOST));
+        for (slot, partition) in self.table.take_risen(most) {
             self.store_record(RecordKey::Watermarks(slot, partition), disk);
         }
         self.update_resync_barrier(all_vote, disk);

@@ -481,16 +481,7 @@ fn a_hold_that_ends_frees_its_tombstone_and_memory_pressure_keeps_it_until_then(
 /// Puts counters with these numbers for keys.
 fn count(table: &mut Memtable, numbers: std::ops::Range<u64>) {
     let edit = Mutation { kind: Kind::Counter, change: MutationOp::Add(1) };
-    let base = Base {
-        entry: None,
-        wall: Wall(1),
-        forgotten: Version::ZERO,
-        is_refill: false,
-        ours: true,
-        resumes: None,
-        merge_time: None,
-        expires_at: None,
-    };
+    let base = Base { ours: true, ..Base::new(None, Wall(1)) };
     let (_, typed) = run(&edit, &base, version(1)).unwrap();
     let counter = typed.unwrap().encode().unwrap();
     for number in numbers {

@@ -82,16 +82,7 @@ fn edited(held: &OwnedEntry, mutation: &Mutation<'_>, actor: ActorId, above: Ver
     let at = Version { hlc: above.hlc.next(), actor };
     let resumes = held.value.as_ref().and_then(|value| latest_run(value, actor)).map(|(_, last)| last);
     let entry = Some(held.as_entry());
-    let base = Base {
-        entry,
-        wall: NOW,
-        forgotten: Version::ZERO,
-        is_refill: false,
-        ours: false,
-        resumes,
-        merge_time: None,
-        expires_at: None,
-    };
+    let base = Base { resumes, ..Base::new(entry, NOW) };
     let typed = run(mutation, &base, at).ok()?.1?;
     let value = Some(typed.encode()?.into());
     Some(OwnedEntry { version: at, expires_at: typed.expires_at(), hold_until: None, value })

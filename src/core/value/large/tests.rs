@@ -191,14 +191,9 @@ fn compare_forms(kind: Kind, seed: u64, bulk: Option<u64>) {
         let mut large = Large::of_flat(&before, b"k", &heap);
         let entry = Entry { version: held, body: Body::Value(&flat), expires_at: None, hold_until: None };
         let base = Base {
-            entry: Some(entry),
-            wall,
-            forgotten: Version::ZERO,
-            is_refill: false,
             ours: true,
-            resumes: None,
             merge_time: (seed >= 20).then_some(MergeTime { wall, is_session: seed.is_multiple_of(3) }),
-            expires_at: None,
+            ..Base::new(Some(entry), wall)
         };
         let (expected, after) = mutation::run(&mutation, &base, at).unwrap();
         let value_max = if bulk.is_some() { 1_000 } else { u32::MAX };

@@ -36,16 +36,7 @@ impl Copy {
         }
         let (entry, wall) = (self.entry(), Wall(self.clock));
         let ours = entry.is_some_and(|entry| entry.version.actor == at.actor);
-        let base = Base {
-            entry,
-            wall,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours,
-            resumes: None,
-            merge_time: None,
-            expires_at: None,
-        };
+        let base = Base { ours, ..Base::new(entry, wall) };
         let (answer, typed) = run(&mutation, &base, at).expect("it is a stream");
         assert_eq!(MutationResult::decode(&answer.encode()).as_ref(), Some(&answer));
         if let Some(value) = typed.map(|typed| typed.encode().expect("a few runs fit")) {

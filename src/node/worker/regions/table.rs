@@ -120,7 +120,7 @@ impl LinkedRegion {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RegionLinks {
     regions: BTreeMap<RegionId, LinkedRegion>,
     incoming: BTreeMap<u64, (RegionId, MeteredLink)>,
@@ -144,17 +144,10 @@ impl RegionLinks {
     pub(crate) fn new(shard: u16, shard_memory: u64) -> Self {
         let window = (shard_memory / WINDOW_SHARE).clamp(WINDOW_MIN, WINDOW_MAX);
         Self {
-            regions: BTreeMap::new(),
-            incoming: BTreeMap::new(),
-            last_serial: 0,
-            dials: Vec::new(),
-            unflushed: Vec::new(),
-            refusal: None,
-            mesh: Arc::default(),
             shard,
-            position: 0,
             window: u32::try_from(window).expect("at most WINDOW_MAX"),
             slots: link_memory::connections_max(shard_memory, TransportOptions::default().connections_max) / 2,
+            ..Self::default()
         }
     }
 

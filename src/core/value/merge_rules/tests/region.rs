@@ -79,16 +79,7 @@ impl Region {
         let (at, entry) = (self.version(time, is_derived), self.held.as_ref().map(OwnedEntry::as_entry));
         let resumes = latest_run(self.value(), self.actor).map(|(_, last)| last);
         let merge_time = self.has_merge_rules.then_some(MergeTime { wall: time, is_session: self.has_sessions });
-        let base = Base {
-            entry,
-            wall: time,
-            forgotten: Version::ZERO,
-            is_refill: false,
-            ours: false,
-            resumes,
-            merge_time,
-            expires_at: None,
-        };
+        let base = Base { resumes, merge_time, ..Base::new(entry, time) };
         let (result, typed) = run(mutation, &base, at).unwrap();
         if let Some((value, expires_at)) = typed.map(|typed| (typed.encode().map(Into::into), typed.expires_at())) {
             self.held = Some(OwnedEntry { version: at, expires_at, hold_until: None, value });
