@@ -67,10 +67,14 @@ const FOUND: [(u64, &str); 47] = [
     (0x8_20d9, "S31: the checker took the adopted ghost of an expired value for an eviction"),
 ];
 
-/// S23: a full shard with an SSD tier wrote more watermarks at once than the disk's reserve of memory holds.
 #[test]
-fn the_seed_that_passed_the_memory_limit_stays_clean() {
-    assert_eq!(run(&Plan::of_seed(0x313, None), &Recording::default()).findings, []);
+fn seeds_that_found_a_bug_with_all_their_settings_stay_clean() {
+    for (seed, what) in [
+        (0x313, "S23: a full shard wrote more watermarks at once than the disk's reserve of memory holds"),
+        (0x5bb, "L8: a write lacked one vote, and did not ask an owner that was back, because a fallback covered it"),
+    ] {
+        assert_eq!(run(&Plan::of_seed(seed, None), &Recording::default()).findings, [], "{seed:x} {what}");
+    }
 }
 
 #[test]

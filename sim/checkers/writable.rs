@@ -55,7 +55,11 @@ fn is_explained(history: &History, evidence: &Evidence<'_>, op: &Op<'_>, end: &C
     let has = |conditions: &[Condition]| evidence.has(&evidence.involved(op), conditions, (op.invoke.t, end.t));
     match end.status.as_str() {
         // Any machine can be the fallback of a dead owner (guarantees: "full fallback").
-        "out of memory" if !op.invoke.strict && has(&[Condition::Down]) && evidence.has_full_hints(end.t) => true,
+        "out of memory" | "unavailable"
+            if !op.invoke.strict && has(&[Condition::Down]) && evidence.has_full_hints(end.t) =>
+        {
+            true
+        }
         "out of memory" | "overloaded" => has(&[Condition::Full]),
         // The coordinator reports a full replica in this way.
         "unavailable" => !op.refused() && has(&[Condition::Full]),

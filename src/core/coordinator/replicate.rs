@@ -165,7 +165,7 @@ impl Write {
         let fallbacks_max = if self.votes.is_strict() { 0 } else { usize::MAX };
         let mut fallbacks = view.fallbacks(partition, copies.into()).take(fallbacks_max);
         let mut probed = view.fallbacks(partition, copies.into()).take(fallbacks_max);
-        let mut sent = false;
+        let (covered, mut sent) = (Vec::from_iter(self.votes.covered()), false);
         for owner in missing {
             let targets = &mut self.votes.targets;
             let is_new = |member: &u16| targets.position(*member).is_none();
@@ -181,7 +181,11 @@ impl Write {
             }
             let asked =
                 found.map_or(itself, |member| targets.add_fallback(member, Some(owner), WriteResponse::Unasked));
-            let Some(at) = asked else { continue };
+            // A covered owner that is back is one more node that can hold the write.
+            let is_spare =
+                |at: &usize| targets.answer(*at) == WriteResponse::Unasked && cx.is_back(targets.member(*at));
+            let spare = || (0..targets.owners()).filter(is_spare).find(|at| covered.contains(&targets.member(*at)));
+            let Some(at) = asked.or_else(spare) else { continue };
             targets.set(at, WriteResponse::Pending);
             cx.peers.on_ask(targets.member(at), cx.now.mono);
             self.send_to(cx, id, at, header, entry, out);
