@@ -8,6 +8,7 @@
 //! may claim only those responses and the coordinator's own replica. Ambiguous cases are not judged, such as a timer
 //! that wakes two requests for one key (known issues: "The faults and invariants").
 
+mod attempts;
 mod leased;
 
 use super::bounds::Bounds;
@@ -26,6 +27,7 @@ use crate::scenario::Site;
 use crate::scenario::assumptions::Assumptions;
 use crate::scenario::mutations;
 use crate::time::{MS, Time};
+use attempts::Attempts;
 use leased::LeasedRequest;
 use meshwork_core::{
     id::{ActorId, KeyHash, NamespaceId, NodeId, PartitionId},
@@ -39,6 +41,7 @@ use meshwork_core::{
     view::View,
     wire::{
         client::{Condition, Op, Quorum, Reply, ReplyBody, Request, Status},
+        commit::RequestId,
         peer::{PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind},
     },
 };
@@ -81,6 +84,8 @@ pub(super) struct TrackedRequest {
     pub(super) allowed: Time,
     pub(super) forwarded: bool,
     has_brought_vote: bool,
+    /// Its sender may retry it, so an earlier attempt may have applied it.
+    id: Option<RequestId>,
     pub(super) ambiguous: bool,
     pub(super) paused: bool,
     pub(super) reads: BTreeMap<NodeId, ReplicaState>,
@@ -147,6 +152,7 @@ pub struct Observer {
     pub behind: Vec<NodeId>,
     nodes: Vec<(NodeId, ActorId)>,
     observed: BTreeMap<Site, ShardObservation>,
+    attempts: Attempts,
     cause: Cause,
     /// A reply of the current call that counts this shard's copy before the deciding owner has.
     early_reply: Option<EarlyReply>,
@@ -176,6 +182,7 @@ impl Observer {
             behind: Vec::new(),
             nodes: Vec::new(),
             observed: BTreeMap::new(),
+            attempts: Attempts::default(),
             cause: Cause::Other,
             early_reply: None,
             peer: None,
@@ -321,7 +328,7 @@ impl Observer {
             kind: match request.op {
                 Op::Get => "get",
                 Op::Put { condition: Condition::Always, .. } => "put",
-                Op::Mutate { .. } | Op::Query { .. } => "edit",
+                Op::Mutate { .. } | Op::Query { .. } | Op::Delete { condition: Condition::COUNTED } => "edit",
                 Op::Put { .. } => "guarded put",
                 Op::Delete { .. } => "delete",
                 Op::Touch { .. } => "touch",
@@ -344,6 +351,7 @@ impl Observer {
             allowed: Time::from(request.deadline_ms) * MS,
             forwarded: false,
             has_brought_vote: request.vote.is_some(),
+            id: request.options.id,
             ambiguous: false,
             paused: false,
             reads: BTreeMap::new(),
@@ -358,10 +366,7 @@ impl Observer {
             let owners = ring.owners(hash.partition(ring.partitions()));
             let copies = usize::from(rules.n).min(owners.len());
             tracked.tree = (rules.n, hash.partition(ring.partitions()));
-            // A complete replica restored from disk votes at once. The history checkers judge whether that is safe.
-            let kept = view.kept && rules.ack.is_durable();
-            tracked.own_state =
-                if kept { ReplicaState::Ready } else { observed.sync_state.own_state(tracked.tree, view) };
+            tracked.own_state = self.own_state(site, tracked.key);
             tracked.owners = owners[..copies].iter().map(|owner| ring.node(*owner)).collect();
             tracked.epoch = ring.name().epoch;
             tracked.newer = view.other_layout.as_ref().filter(|newer| newer.name() > ring.name()).map(|newer| {
@@ -413,6 +418,10 @@ impl Observer {
                 Cause::Answer(*id)
             }
             PeerMessage::Decided { .. } => Cause::Decision,
+            PeerMessage::Commit { hash, frame } => {
+                self.attempts.on_received(from.node, *hash, frame);
+                Cause::Other
+            }
             PeerMessage::Exchange { .. } | PeerMessage::StreamChunk { .. } => {
                 observed.sync_state.on_heard(from.node);
                 Cause::Other
@@ -488,6 +497,7 @@ impl Observer {
                 }
             }
             PeerMessage::Lease { scope, message } => self.leases.on_message(at, (site, to, *scope), true, message),
+            PeerMessage::Commit { hash, frame } => self.on_commit_sent(at, site, *hash, frame),
             PeerMessage::ForwardReply(reply) => self.finish(at, site, Origin::Peer(to, reply.id), reply),
             PeerMessage::StreamRequest { header, .. } => {
                 self.probe("part of a partition asked for");
@@ -590,7 +600,10 @@ impl Observer {
             self.early_reply = Some(EarlyReply::new(&tracked, version, view, observed));
         }
         // A mutation that changes nothing is answered like a read.
-        let has_written = observed.tallies.values().any(|tally| tally.origin == origin && tally.version == written);
+        let voters = written
+            .and_then(|version| self.attempts.votes_for((&tracked, self.nodes[site.process as usize].1), version));
+        let has_written = voters.is_some()
+            || observed.tallies.values().any(|tally| tally.origin == origin && tally.version == written);
         let idle = edits && !has_written;
         let mine: Vec<u64> =
             observed.tallies.iter().filter(|(_, tally)| tally.origin == origin).map(|(id, _)| *id).collect();
@@ -601,6 +614,9 @@ impl Observer {
             }
         }
         self.report_to_leases((at, site), &mut tracked, reply, has_written);
+        // A yes vote confirms the base, and holds the effect.
+        tracked.reads.extend(voters.iter().flatten());
+        applied.extend(voters.iter().flatten());
         // Other shards coordinate the requests that it only forwards.
         let coordinated = reply.status == Status::Ok && !tracked.forwarded && tracked.kind != "local step";
         if let Some(what) = self.layouts.on_served(at, site, coordinated) {

@@ -288,6 +288,7 @@ impl Replicas {
             | PeerMessage::Pulled { .. }
             | PeerMessage::Backlog(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Commit { .. }
             | PeerMessage::Extend { .. }
             | PeerMessage::Lease { .. }
             | PeerMessage::Unsupported { .. } => None,
@@ -335,7 +336,7 @@ impl Replicas {
             | PeerMessage::Pulled { hlc, .. }
             | PeerMessage::StreamChunk { hlc, .. } => *hlc,
             PeerMessage::StreamRefused { .. } | PeerMessage::Unlock { .. } => return None,
-            PeerMessage::Forward { .. } | PeerMessage::Extend { .. } => return None,
+            PeerMessage::Forward { .. } | PeerMessage::Extend { .. } | PeerMessage::Commit { .. } => return None,
             PeerMessage::ForwardReply(_) | PeerMessage::Decided { .. } => return None,
             PeerMessage::Lease { .. } | PeerMessage::Backlog(_) | PeerMessage::Unsupported { .. } => return None,
         };
@@ -395,6 +396,7 @@ impl Replicas {
             | PeerMessage::Pulled { .. }
             | PeerMessage::Backlog(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Commit { .. }
             | PeerMessage::Extend { .. }
             | PeerMessage::Lease { .. }
             | PeerMessage::Unsupported { .. } => None,

@@ -86,6 +86,9 @@ pub struct Config {
     /// All namespaces ask for leased reads, and shards want leases after any read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_leases: bool,
+    /// The nodes announce the commit. Without it they decide edits as a mesh with an older member does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub commits: bool,
     /// Sessions that write a key step by step during the chaos.
     #[serde(default)]
     pub sessions: u32,
@@ -289,6 +292,7 @@ pub(crate) fn draw(seed: u64, mix: Option<Mix>) -> Config {
         edits: 0,
         queries: 0,
         has_leases: false,
+        commits: false,
         sessions: 0,
         pipelines: 0,
         transactions: Transactions::default(),

@@ -160,7 +160,10 @@ impl Mix {
 impl Plan {
     /// The plan of `seed`. Without `mix`, one seed in four draws its own.
     pub fn of_seed(seed: u64, mix: Option<Mix>) -> Self {
-        volatile::convert(Self::without_volatile(seed, mix))
+        let mut plan = volatile::convert(Self::without_volatile(seed, mix));
+        // The other seeds keep the way of a rolling upgrade under test.
+        plan.config.commits = plan.config.races.is_some() || seed % 8 != 3;
+        plan
     }
 
     /// The plan that `seed` has if it draws no volatile eviction.

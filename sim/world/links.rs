@@ -14,6 +14,7 @@ use crate::world::{Cluster, Event};
 use meshwork_core::{
     id::NodeId,
     input::{NodeInput, PeerShard, ShardInput},
+    wire::commit::CommitMessage,
     wire::{
         frame::Decoder,
         hello::{Hello, HelloReply, NodeHello, PROTOCOL, Welcome},
@@ -32,6 +33,7 @@ fn describe(frame: &[u8]) -> String {
     match Decoder::start(frame)
         .and_then(|(frame_type, id, mut decoder)| PeerMessage::decode(frame_type, id, &mut decoder))
     {
+        Ok(Some(PeerMessage::Commit { hash, frame })) => format!("{hash:?} {:?}", CommitMessage::decode(frame)),
         Ok(Some(message)) => format!("{message:?}"),
         Ok(None) | Err(_) => format!("{frame:02x?}"),
     }

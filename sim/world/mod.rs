@@ -67,6 +67,7 @@ use meshwork_core::mesh_settings::MeshDefaults;
 use meshwork_core::value::large::Limits;
 use meshwork_core::{
     config::{NodeConfig, WhenCutOff},
+    features::Feature,
     id::{ActorId, ClusterId, KeyHasher, NamespaceId, NodeId},
     input::{NodeInput, PeerShard, ShardInput},
     node::Node,
@@ -597,6 +598,9 @@ impl<'p> Cluster<'p> {
         settings.cluster.bootstrap_expect = config.bootstrap_expect;
         settings.cluster.replace_by_name = config.replace_by_name;
         settings.known = known;
+        if !config.commits {
+            settings.features = settings.features.without(Feature::Commit);
+        }
         settings.actor = actor;
         settings.may_resume = !config.disks && config.replace_by_name;
         if let Some(healing) = &config.healing {
@@ -708,6 +712,7 @@ impl<'p> Cluster<'p> {
             | FrameType::Region
             | FrameType::Batch
             | FrameType::Decided
+            | FrameType::Commit
             | FrameType::Extend
             | FrameType::Lease
             | FrameType::Unsupported => {

@@ -69,17 +69,20 @@ pub enum Feature {
     Revocations,
     /// A linked namespace may have volatile eviction. Other nodes would refuse all state that has one.
     VolatileLinks,
+    /// The owners of a key vote on its edits (`commit`). It stores nothing, so it is in use once all members know it.
+    Commit,
 }
 
 impl Feature {
     /// All that this version knows.
-    pub const ALL: [Self; 2] = [Self::Revocations, Self::VolatileLinks];
+    pub const ALL: [Self; 3] = [Self::Revocations, Self::VolatileLinks, Self::Commit];
 
     /// The name on the wire and in output. It never changes.
     pub fn name(self) -> &'static str {
         match self {
             Self::Revocations => "revocations",
             Self::VolatileLinks => "volatile-links",
+            Self::Commit => "commit",
         }
     }
 
@@ -108,6 +111,12 @@ impl FeatureSet {
     /// All features of this version.
     pub fn all() -> Self {
         Self((1 << (BASELINE.len() + Feature::ALL.len())) - 1)
+    }
+
+    /// These features, except one.
+    #[must_use]
+    pub fn without(self, feature: Feature) -> Self {
+        Self(self.0 & !feature.bit())
     }
 
     /// Whether `feature` is one of them.

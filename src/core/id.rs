@@ -107,6 +107,12 @@ impl NamespaceId {
 pub struct KeyHash(pub u64);
 
 impl KeyHash {
+    /// Its slot in a table of at most 65,536. The low bits of a hash choose no shard and no partition.
+    #[inline]
+    pub(crate) fn slot_among(self, slots: usize) -> usize {
+        usize::from(u16::from_le_bytes([self.0.to_le_bytes()[0], self.0.to_le_bytes()[1]])) % slots
+    }
+
     /// The partition this hash lies in, of `partitions` (a power of two, at most 32,768).
     #[inline]
     pub fn partition(self, partitions: u16) -> PartitionId {

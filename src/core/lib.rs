@@ -64,6 +64,8 @@ pub mod anti_entropy;
 mod cache_line;
 pub mod clock;
 #[cfg(feature = "shard")]
+mod commit;
+#[cfg(feature = "shard")]
 pub mod config;
 #[cfg(feature = "shard")]
 mod context;

@@ -1,6 +1,6 @@
 //! The senders of requests, and the ids by which replies find them.
 
-use crate::id::NodeId;
+use crate::id::{KeyHash, NodeId};
 use crate::time::Mono;
 
 /// The maximum number of times that a request is forwarded. The second and third hops come from nodes that cannot serve
@@ -44,6 +44,14 @@ pub(crate) enum Origin {
         /// The client runs in that node's process, so it has links of its own to all nodes.
         embedded: bool,
     },
+    /// A client of this node, whose edit this node has started again. An earlier attempt may have been applied.
+    Retry {
+        caller: Caller,
+        /// The retries so far, with this one.
+        count: u8,
+    },
+    /// The edits of this key hash, whose committed effect the request writes.
+    Turn(KeyHash),
     /// The request has been answered, or its caller is gone.
     Nobody,
 }
@@ -52,10 +60,20 @@ impl Origin {
     /// Whether a node that cannot serve a request of this origin may forward it.
     pub(crate) fn may_be_forwarded(self) -> bool {
         match self {
-            Self::Caller(_) => true,
+            Self::Caller(_) | Self::Retry { .. } => true,
             Self::Peer { hops, .. } => hops < HOPS_MAX,
-            Self::Nobody => false,
+            Self::Turn(_) | Self::Nobody => false,
         }
+    }
+
+    /// Whether it is a client of this node.
+    pub(crate) fn is_local(self) -> bool {
+        matches!(self, Self::Caller(_) | Self::Retry { .. })
+    }
+
+    /// Whether it is a client on this link.
+    pub(crate) fn is_of_link(self, link: u64) -> bool {
+        matches!(self, Self::Caller(caller) | Self::Retry { caller, .. } if caller.link == link)
     }
 }
 

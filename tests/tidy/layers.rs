@@ -35,6 +35,7 @@ const CRATES: &[Crate] = &[
                 "restore.rs",
                 "control/",
             ],
+            &["commit/"],
             &["context/", "membership/", "retry.rs", "input.rs"],
             &["replica/", "intent.rs"],
             &["storage/", "hints/", "transaction/", "outbox.rs", "owners.rs", "config.rs"],

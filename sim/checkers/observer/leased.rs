@@ -72,7 +72,8 @@ impl Observer {
                 tracked.reads.extend(tracked.owners.iter().map(|owner| (*owner, ReplicaState::Ready)));
             }
         } else if reply.status == Status::Ok && (has_written || is_early_reply) {
-            if since.is_some() {
+            // A retry may get the recorded reply of an edit from before its arrival.
+            if since.is_some() && tracked.id.is_none() {
                 self.probe("an edit without its read");
                 self.leases.on_edited(at, site, key, version, leased.floor);
             }

@@ -109,11 +109,21 @@ impl Run {
                 if call(put(value, Condition::IfAbsent)).await?.is_conflict { NIL } else { OK }.to_owned()
             }
             Action::Expire => integer(u8::from(!call(Payload::Touch(Ttl::Millis(EXPIRE_MS))).await?.is_conflict)),
-            Action::Delete => {
-                let is_there = !call(Payload::Get { from_all: false }).await?.body.is_empty();
-                call(delete(Condition::Always)).await?;
-                integer(u8::from(is_there))
-            }
+            Action::Delete => match call(delete(Condition::COUNTED)).await {
+                Ok(counted) if !counted.is_conflict => reply_to_mutation(
+                    action,
+                    MutationResult::decode(&counted.body).expect("a node sent a malformed count"),
+                ),
+                uncounted => {
+                    let unknown = uncounted.err().filter(|error| error.maybe_applied);
+                    let deleted = async {
+                        let is_there = !call(Payload::Get { from_all: false }).await?.body.is_empty();
+                        call(delete(Condition::Always)).await.map(|_| integer(u8::from(is_there)))
+                    };
+                    let deleted = deleted.await;
+                    unknown.map_or(deleted, Err)?
+                }
+            },
             _ => self.read_modify_write(action, deadline).await?,
         })
     }

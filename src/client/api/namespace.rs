@@ -12,7 +12,8 @@ use crate::engine::session::SessionVersions;
 use crate::engine::shared::Shared;
 use crate::engine::shortcut::BatchView;
 use crate::{
-    Batch, Codec, Delete, Entry, Error, ErrorKind, Get, GetEntry, GetMany, Key, Mesh, Set, ToKey, Touch, Typed,
+    Batch, Codec, Delete, DeleteOutcome, Entry, Error, ErrorKind, Get, GetEntry, GetMany, Key, Mesh, OpFuture, Set,
+    ToKey, Touch, Typed,
 };
 use meshwork_core::{
     id::NamespaceId,
@@ -174,6 +175,12 @@ impl Namespace {
     /// Deletes a value. A missing key is not an error.
     pub fn delete<K: AsRef<[u8]>>(&self, key: K) -> Delete<'static, K> {
         Delete { call: self.call(key, Payload::Delete { condition: Condition::Always }) }
+    }
+
+    /// A counted delete (`Condition::COUNTED`). If it is `applied`, it has a `current` version if the key had a value.
+    #[doc(hidden)]
+    pub fn delete_counted<K: AsRef<[u8]>>(&self, key: K) -> OpFuture<'static, K, NoValue, DeleteOutcome> {
+        OpFuture { call: self.call(key, Payload::Delete { condition: Condition::COUNTED }), finish: decode::counted }
     }
 
     /// Sets a value's TTL. Returns `false` if the key has no value. If the TTL is shorter than the call's deadline

@@ -8,7 +8,7 @@ use crate::net::pending::{Body, Response};
 use crate::{Entry, Error, ErrorKind, SetOutcome};
 use bytes::Bytes;
 use meshwork_core::{
-    value::Kind,
+    value::{Kind, MutationResult},
     wire::{Status, inspect::Inspection},
 };
 use std::sync::Arc;
@@ -60,6 +60,12 @@ pub(crate) fn written(answer: Response, link: Arc<Connection>) -> Result<SetOutc
     let applied = answer.status == Status::Ok;
     let (version, current) = if applied { (found, None) } else { (None, found) };
     Ok(SetOutcome { applied, version, current, worth: answer.worth })
+}
+
+/// See `Namespace::delete_counted`.
+pub(crate) fn counted(answer: Response, link: Arc<Connection>) -> Result<SetOutcome, Error> {
+    let had_value = matches!(&answer.body, Body::Value { value, .. } if MutationResult::decode(value) == Some(MutationResult::Number(1)));
+    written(answer, link).map(|outcome| SetOutcome { current: outcome.version.filter(|_| had_value), ..outcome })
 }
 
 pub(crate) fn inspection(answer: Response, link: &Connection) -> Result<Inspection, Error> {

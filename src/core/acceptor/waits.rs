@@ -1,6 +1,7 @@
 //! Passes the messages of other coordinators through the gate.
 
 use crate::context::Context;
+use crate::context::gate::intents::INTENT_WAIT;
 use crate::context::gate::locks::Class;
 use crate::context::gate::queue::{Reason, Waiter};
 use crate::context::gate::{EDIT_WAIT, Need, Passage, READ_WAIT};
@@ -17,6 +18,17 @@ use crate::wire::region::ImportForm;
 pub(crate) fn stops(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
     cx.replica.loads().is_some() && stops_at_tier(cx, from, message, out)
         || cx.locks.len() > 0 && stops_at_lock(cx, from, message, out)
+        || !cx.intents.is_empty() && stops_at_intent(cx, from, message, out)
+}
+
+/// A read never passes an intent: its proposer may have acknowledged the effect.
+fn stops_at_intent(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
+    let (PeerMessage::Read { id, key, .. } | PeerMessage::Lock { id, key, .. }) = *message else { return false };
+    let stops = cx.intents.blocks(key.hash);
+    if stops && !cx.wait_for_end(key.hash, (Class::Plain, INTENT_WAIT), Sender::Peer(from), |it| message.encode(it)) {
+        refuse_as_locked(cx, from, id, out);
+    }
+    stops
 }
 
 fn stops_at_tier(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {

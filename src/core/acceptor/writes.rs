@@ -17,6 +17,7 @@ use crate::replica::NamespaceRules;
 use crate::storage::NamespaceSlot;
 use crate::value::large::has_deltas;
 use crate::value::{Body, Entry, Kind};
+use crate::wire::commit::{AttemptId, committed_patch};
 use crate::wire::peer::{Header, KeyRef, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
 use crate::wire::region::ImportForm;
 
@@ -31,11 +32,49 @@ pub(crate) struct SentEntry<'a> {
     /// The owner for which this node is to keep the entry as a hint.
     pub(crate) fallback_for: Option<NodeId>,
     pub(crate) kind: ReplicationKind,
+    /// The attempt that has committed it, if this copy has voted for it.
+    pub(crate) attempt: Option<AttemptId>,
 }
 
 /// Stores an entry, and sends the vote: at once, or when the disk has the entry.
 #[inline]
 pub(crate) fn on_entry(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn ShardOutbox) {
+    match cx.intents.get(sent.key.hash).filter(|_| sent.fallback_for.is_none()) {
+        None => _ = store_and_vote(cx, sent, out),
+        Some(_) => on_entry_at_intent(cx, sent, out),
+    }
+}
+
+/// As `on_entry`. The entry may be the committed effect of the key's intent, which then ends once this copy has it.
+fn on_entry_at_intent(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn ShardOutbox) {
+    let (hash, intent) = (sent.key.hash, cx.intents.get_mut(sent.key.hash).expect("the caller has found it"));
+    let attempt = intent.attempt;
+    let is_outcome = sent.kind == ReplicationKind::Patch && sent.entry.value() == committed_patch(attempt);
+    let Some(effect) = intent.effect.take_if(|_| is_outcome) else {
+        // A long `Prepare` can arrive after the outcome, and before the whole value. No owner stores an aborted effect.
+        let is_effect = intent.effect.as_ref().is_some_and(|effect| effect.version == sent.entry.version);
+        if !matches!(store_and_vote(cx, sent, out), Replicated::Refused(_))
+            && is_effect
+            && sent.entry.version.actor == attempt.actor
+        {
+            cx.intents.note_committed(hash, attempt);
+        }
+        return;
+    };
+    let entry = &effect.as_entry();
+    let committed = SentEntry { entry, kind: ReplicationKind::Client, attempt: Some(attempt), ..*sent };
+    let outcome = store_and_vote(cx, &committed, out);
+    if matches!(outcome, Replicated::Refused(_)) {
+        cx.intents.get_mut(hash).expect("no write ends an intent").effect = Some(effect);
+    }
+    if outcome != Replicated::Refused(Refusal::Pulling) {
+        cx.intents.note_committed(hash, attempt);
+    }
+}
+
+/// Returns the response of this copy, before any wait for the disk.
+#[inline]
+fn store_and_vote(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn ShardOutbox) -> Replicated {
     // A node can be reached at another node's address, and asked to be its own fallback. It then acts as the owner.
     let sent = &SentEntry { fallback_for: sent.fallback_for.filter(|target| *target != cx.view.me), ..*sent };
     let SentEntry { from, id, key, .. } = *sent;
@@ -73,12 +112,18 @@ pub(crate) fn on_entry(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn Sha
             Durability::After(ticket) => {
                 let (partition, vote) =
                     (key.hash.partition(cx.config.partitions), Vote::Peer { to: from, id, outcome });
-                return cx.replica.park_vote(ticket, PendingAck { namespace: key.namespace, partition, state, vote });
+                cx.replica.park_vote(ticket, PendingAck { namespace: key.namespace, partition, state, vote });
+                return outcome;
             }
             Durability::Never(refusal) => (state, outcome) = (ReplicaState::Fallback, Replicated::Refused(refusal)),
         }
     }
     send_vote(cx, from, id, state, outcome, out);
+    // The proposer has replied already.
+    if sent.attempt.is_some() && !ack.is_durable() {
+        out.may_hold_last(from);
+    }
+    outcome
 }
 
 /// Sends a vote that has waited for the disk. `is_kept`: the disk has the entry.
@@ -146,7 +191,8 @@ fn store(cx: &mut Context, rules: &NamespaceRules, sent: &SentEntry<'_>) -> (Rep
     let (slot, state) = (rules.slot, cx.state_under(rules, key.hash.partition(cx.config.partitions)));
     let outcome = match sent.kind {
         _ if state == ReplicaState::Fallback => Replicated::Refused(Refusal::NotOwner),
-        ReplicationKind::Client => cx.accept(slot, key, entry, Source::Current(header.hlc)),
+        _ if let Some(attempt) = sent.attempt => cx.store_effect(slot, key, entry, attempt),
+        ReplicationKind::Client => cx.accept_write(slot, key, entry, header.hlc),
         ReplicationKind::Patch => store_patch(cx, slot, sent),
         ReplicationKind::Import { form, .. } => store_import(cx, slot, form, sent),
         ReplicationKind::Hint if is_dead(entry, cx.wall()) || is_over(entry, cx.wall()) => {
@@ -198,7 +244,7 @@ fn store_as_hint(cx: &mut Context, rules: &NamespaceRules, target: NodeId, sent:
 
 fn store_patch(cx: &mut Context, slot: NamespaceSlot, sent: &SentEntry<'_>) -> Replicated {
     match cx.replica.patched(slot, sent.key, sent.entry) {
-        Some(patched) => cx.accept(slot, sent.key, &patched.as_entry(), Source::Current(sent.header.hlc)),
+        Some(patched) => cx.accept_write(slot, sent.key, &patched.as_entry(), sent.header.hlc),
         None => Replicated::Refused(Refusal::NoBase),
     }
 }
@@ -225,7 +271,7 @@ fn store_repair(cx: &mut Context, slot: NamespaceSlot, sent: &SentEntry<'_>) -> 
 /// The local copy of a large collection must be pulled first. A write waits for that. Returns the response for now.
 #[cold]
 fn wait_for_pull(cx: &mut Context, sent: &SentEntry<'_>) -> Replicated {
-    let SentEntry { from, id, header, key, entry, fallback_for, kind } = *sent;
+    let SentEntry { from, id, header, key, entry, fallback_for, kind, attempt } = *sent;
     let is_write = matches!(kind, ReplicationKind::Client | ReplicationKind::Patch);
     match kind {
         ReplicationKind::Import { form: ImportForm::PullingEntry, .. } => cx.pulls.route(key, from),
@@ -238,6 +284,10 @@ fn wait_for_pull(cx: &mut Context, sent: &SentEntry<'_>) -> Replicated {
             cx.pulls.suggest(key, from.node, is_write && cx.replica.slot(key.namespace).is_some_and(is_behind));
         }
     }
+    // A committed effect waits as the message that has named it.
+    let patch = attempt.map(committed_patch);
+    let (entry, kind) =
+        (&entry.with_value(patch.as_ref().map(|it| &it[..])), patch.map_or(kind, |_| ReplicationKind::Patch));
     let write = PeerMessage::Replicate { id, header: *header, key: *key, entry: *entry, fallback_for, kind };
     if (is_write || matches!(kind, ReplicationKind::Import { .. })) && !cx.wait_for_pull(from, key, &write) {
         Replicated::Refused(Refusal::Overloaded)

@@ -25,6 +25,7 @@ use crate::id::ActorId;
 use crate::replica::{Merged, NamespaceRules, Replica};
 use crate::storage::{NamespaceSlot, Put, Reserve};
 use crate::time::Now;
+use crate::value::crdt::size_without_runs;
 use crate::value::large::Large;
 use crate::value::{Entry, Hlc, Kind, OwnedEntry, Version};
 use crate::wire::peer::{Header, KeyRef, Refusal, Replicated};
@@ -38,6 +39,8 @@ pub(crate) enum Source {
     Delayed,
     /// As `Delayed`, for the effect of a committed transaction. It may use the cache reserve.
     Effect,
+    /// As `Current`, for the effect of a committed attempt. It may use the cache reserve.
+    Commit(Hlc),
 }
 
 impl Context {
@@ -81,7 +84,8 @@ impl Context {
         entry: &Entry<'_>,
         source: Source,
     ) -> Replicated {
-        let sent_at = if let Source::Current(sent_at) = source { Some(sent_at) } else { None };
+        let sent_at =
+            if let Source::Current(sent_at) | Source::Commit(sent_at) = source { Some(sent_at) } else { None };
         // No newer write exists. If the entry is live, anti-entropy brings it.
         if self.replica.may_be_collected(slot, key, entry.version, sent_at) {
             return Replicated::Refused(Refusal::Outlived);
@@ -96,7 +100,7 @@ impl Context {
         {
             return Replicated::Superseded { version, hold_until: None };
         }
-        let reserve = if source == Source::Effect { Reserve::Use } else { Reserve::Half };
+        let reserve = if matches!(source, Source::Effect | Source::Commit(_)) { Reserve::Use } else { Reserve::Half };
         let Some(put) = self.merge_entry(slot, key, entry, reserve) else {
             // The held copy has a later mutation than this string or tombstone. With a new version it needs no join.
             let held = self.replica.held(slot, key).filter(|_| Kind::of_value(entry.value()).is_none());
@@ -113,8 +117,18 @@ impl Context {
             Put::TooLarge if self.replica.evict_on_arrival(slot, key.hash, entry) => {
                 Replicated::Refused(Refusal::TooLarge)
             }
+            Put::OutOfMemory(_) if matches!(source, Source::Current(_)) && self.is_removal(slot, key, entry) => {
+                self.accept(slot, key, entry, Source::Commit(sent_at.unwrap_or_default()))
+            }
             Put::OutOfMemory(_) | Put::TooLarge => Replicated::Refused(Refusal::OutOfMemory),
         }
+    }
+
+    /// Whether a typed entry is smaller than the held one, apart from its runs. It may use the reserve for those.
+    #[cold]
+    fn is_removal(&self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> bool {
+        let is_larger = |held: Entry<'_>| size_without_runs(held.value()) > size_without_runs(entry.value());
+        Kind::of_value(entry.value()).is_some() && self.replica.held(slot, key).is_some_and(is_larger)
     }
 
     /// Merges an entry from another node with the local one, and stores the result. `None`: that takes a pull, which

@@ -15,6 +15,10 @@ pub(crate) enum Account {
     BatchLog,
     Regions,
     Leases,
+    /// The commit's intents, outcomes and reply records.
+    Intents,
+    Outcomes,
+    Replies,
     /// The driver's queues, windows and connections.
     Links,
     /// The hints in flight. This account and the following ones are the *background*, which has its own reserve.

@@ -10,7 +10,8 @@
 //! | `copies`, `readiness`, `incomplete`, `losses` | whether the local copy votes, and whether it may say "absent" |
 //! | `ownership` | which partitions the shard has, waits for and drops |
 //! | `accept`, `imports` | whether an entry from elsewhere is stored |
-//! | `gate` | which requests wait at a locked or cold key |
+//! | `gate` | which requests wait at a lock, an intent or a cold key |
+//! | `voters` | which owners vote on an edit |
 //! | `leases` | which partitions the shard reads alone, and which holders its writes wait for |
 //! | `hints` | whether a write is kept for another node |
 //! | `pulls`, `snapshots` | which large collections are behind, and which old states others still read |
@@ -41,11 +42,13 @@ pub(crate) mod readiness;
 pub(crate) mod routes;
 pub(crate) mod send_windows;
 pub(crate) mod snapshots;
+pub(crate) mod voters;
 
 pub(crate) use accept::Source;
 pub(crate) use memory::{REQUESTS_SHARE, may_own};
 
 use crate::config::ShardConfig;
+use crate::features::Feature;
 use crate::hints::HintStore;
 use crate::id::{KeyHash, KeyHasher, NamespaceId, PartitionId};
 use crate::namespace::NamespaceTable;
@@ -58,9 +61,11 @@ use crate::storage::{CollectionWatermark, ExportList};
 use crate::tier::hidden::HiddenStubs;
 use crate::tier::in_use::InUse;
 use crate::time::{Now, Wall};
-use crate::view::View;
+use crate::view::{MemberView, View};
+use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::{Replicated, ReplicationKind};
 use extensions::Extensions;
+use gate::intents::WriteIntents;
 use gate::locks::Locks;
 use gate::queue::WaitQueue;
 use leases::{Leases, Promises};
@@ -96,6 +101,9 @@ pub(crate) struct Context {
     pub(crate) leases: Leases,
     pub(crate) promises: Promises,
     pub(crate) locks: Locks,
+    pub(crate) intents: WriteIntents,
+    /// All members know the commit.
+    pub(crate) has_commit: bool,
     pub(crate) waiters: WaitQueue,
     pub(crate) hints: HintStore,
     pub(crate) hidden: HiddenStubs,
@@ -127,7 +135,12 @@ pub(crate) enum Event {
     },
     /// For the region links: entries have changed.
     Changed(ExportList, Cause),
+    /// For the turn of a key: the write of its committed effect has ended.
+    Stored(KeyHash, Stored),
 }
+
+/// The votes of a write, or its error.
+pub(crate) type Stored = Result<QuorumInfo, (Status, Option<String>)>;
 
 impl Context {
     /// The state of an empty shard without a layout.
@@ -148,6 +161,8 @@ impl Context {
             leases: Leases::new(&config),
             promises: Promises::new(Rng::fork(config.seed, &format!("lease terms of {}", config.actor.0)).next()),
             locks: Locks::default(),
+            intents: WriteIntents::default(),
+            has_commit: false,
             waiters: WaitQueue::default(),
             hints: hints::new_store(&config),
             hidden: HiddenStubs::default(),
@@ -184,6 +199,10 @@ impl Context {
     /// Takes a new view, and returns the old one. The shard keeps a copy, whose reference count no other thread writes.
     pub(crate) fn set_view(&mut self, view: &View) -> Arc<View> {
         self.routes = Routes::of(view);
+        // A member that has just restarted has announced nothing yet.
+        let is_older = |member: &MemberView| member.features.has_baseline() && !member.knows(Feature::Commit);
+        let is_known = self.has_commit || view.is_on(Feature::Commit) || view.all_know(Feature::Commit);
+        self.has_commit = is_known && !view.members.iter().any(is_older);
         std::mem::replace(&mut self.view, Arc::new(view.clone()))
     }
 

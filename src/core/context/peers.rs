@@ -64,6 +64,8 @@ struct Peer {
     timeouts: u8,
     /// `Some` while the breaker is open: the time of the next probe.
     probe_at: Option<Mono>,
+    /// When the breaker has opened.
+    opened_at: Mono,
     /// When the last probe was sent.
     probed: Option<Mono>,
     /// When the recheck of the open breaker ends. `None`: it has not begun.
@@ -93,7 +95,7 @@ impl Peer {
     /// Opens the breaker, with a probe in a second. A breaker that is already open gets no new recheck.
     fn open(&mut self, now: Mono, probed: Option<Mono>) {
         if self.probe_at.is_none() {
-            self.recheck_until = None;
+            (self.recheck_until, self.opened_at) = (None, now);
         }
         (self.probe_at, self.probed) = (Some(now + PROBE_EVERY), probed);
     }
@@ -153,6 +155,12 @@ impl Peers {
     /// Whether the breaker of `member` is closed.
     pub(crate) fn is_closed(&self, member: u16) -> bool {
         self.peers.get(usize::from(member)).is_some_and(|peer| peer.probe_at.is_none())
+    }
+
+    /// Whether the breaker of `member` has been open for as long as membership needs to find a dead peer.
+    pub(crate) fn is_gone(&self, member: u16, now: Mono) -> bool {
+        let open = self.peers.get(usize::from(member)).filter(|peer| peer.probe_at.is_some());
+        open.is_some_and(|peer| now >= peer.opened_at + RESUME_WINDOW)
     }
 
     /// Whether a request that no other node can serve may follow the probe of an open breaker.

@@ -2,6 +2,7 @@
 
 use super::Coordinator;
 use super::conditional::check_plain;
+use super::edits::{Standing, without_commit};
 use super::large::node_ahead;
 use super::leased::reads::count_demand;
 use super::local::inspect::inspect;
@@ -67,6 +68,11 @@ impl Coordinator {
         if is_embedded && self.start_direct_read(cx, origin, classified, out) {
             return;
         }
+        if matches!(classified.intent, Intent::Replace(Replacement::Delete, Condition::COUNTED))
+            && !may_count(cx, classified)
+        {
+            return deliver(origin, Reply::status(0, Status::Conflict), out);
+        }
         let forwarded = cx.stats.forwarded;
         self.start(cx, origin, classified, out);
         match classified.intent {
@@ -96,13 +102,16 @@ impl Coordinator {
         }
         let Classified { request, hash, .. } = *classified;
         let begun = match &classified.intent {
-            Intent::Vote { .. } if stops_at_lock(cx, origin, classified, out) => return,
+            Intent::Vote { .. } if stops_at_lock(cx, origin, classified, false, out) => return,
             &Intent::Vote { layout, digest } => {
                 return self.vote(cx, origin, hash, request, VoteRequest { layout, digest }, out);
             }
             Intent::Inspect => inspect(cx, origin, hash, request, out),
             &Intent::List { from, most, value_bytes } => list(cx, origin, from, (most, value_bytes), request, out),
-            _ if reject_late(cx, origin, request.options, out) => return,
+            // A late retry may still find its reply record.
+            _ if request.options.id.is_none_or(|id| !id.is_retry) && reject_late(cx, origin, request.options, out) => {
+                return;
+            }
             Intent::Step(_, Some(step)) => match self.answer_step_here(cx, origin, request, step, out) {
                 Some(answered) => answered,
                 None => self.route(cx, origin, classified, None, out),
@@ -139,7 +148,8 @@ impl Coordinator {
             self.start(cx, origin, save, out);
             return Ok(());
         }
-        let (subject, read) = validate(cx, &rules, classified)?;
+        let (mut subject, read) = validate(cx, &rules, classified)?;
+        subject.commits = Self::is_for_commit(cx, &rules, &subject, &classified.intent);
         let first = self.decider(cx, origin, classified, &subject, again);
         if self.waits_for_window(cx, origin, classified, (&subject, first))? {
             return Ok(());
@@ -149,7 +159,15 @@ impl Coordinator {
             first.is_none() && self.is_fit(cx) && (route.is_owner() || acts_as_fallback(cx, &subject, route))
         });
         let Some(route) = route else { return self.forward(cx, origin, subject, classified, first, out) };
-        if stops_at_lock(cx, origin, classified, out) {
+        // An owner of only the other layout must not decide alone, while those of this one vote.
+        if subject.commits && !route.owners.contains(&route.me) && route.owners.iter().any(|it| cx.reachable(*it)) {
+            return Err(refused(Status::NotOwner, "the layout changed while the request ran"));
+        }
+        subject.commits = subject.commits && self.standing(cx, &subject) != Standing::Unable;
+        if subject.options.id.is_some() && !subject.commits {
+            return Err(without_commit());
+        }
+        if stops_at_lock(cx, origin, classified, subject.commits, out) {
             return Ok(());
         }
         let limit =
@@ -200,6 +218,11 @@ impl Coordinator {
             return None;
         }
         node_ahead(cx, subject, origin).or_else(|| {
+            if let Some(proposer) =
+                subject.commits.then(|| self.proposer(cx, origin, subject, &classified.intent)).flatten()
+            {
+                return Some(proposer).filter(|proposer| Some(*proposer) != cx.routes.me());
+            }
             // A forwarding node considers this one the first live owner. Forwarding again could cause a loop.
             let (owners, me) = (cx.view.owners(subject.partition, subject.copies).0, cx.routes.me());
             let may_forward = !is_fit
@@ -242,6 +265,10 @@ impl Coordinator {
                 unreachable!("it is answered before anything is coordinated")
             }
         };
+        if task.subject.commits {
+            let is_leased = self.is_confirmed(cx, classified);
+            return self.join_turn(cx, task, (conditional, is_leased), out);
+        }
         if rules.has_leased_reads {
             return self.start_leased(cx, route, task, (classified, read), conditional, out);
         }
@@ -267,6 +294,15 @@ impl Coordinator {
     }
 }
 
+/// Whether the namespace of a counted delete allows an exact count. An invalid request goes on to its error.
+fn may_count(cx: &Context, classified: &Classified<'_>) -> bool {
+    let Ok(rules) = rules_of(cx, classified.request) else { return true };
+    let is_exact = |subject: &RequestKey| {
+        subject.copies == 1 || Coordinator::is_for_commit(cx, rules, subject, &classified.intent)
+    };
+    cx.view.ring.is_none() || validate(cx, rules, classified).ok().is_none_or(|(subject, _)| is_exact(&subject))
+}
+
 /// Checks the expiry of a replacement, and returns the write that follows its quorum read.
 fn admit_replacement(
     cx: &Context,
@@ -288,10 +324,20 @@ fn admit_replacement(
     }
 }
 
-/// Queues or refuses a request, if its key is locked. Returns whether it did.
+/// Queues or refuses a request, if its key has a lock or an intent. Returns whether it did. A request that `commits`
+/// waits for an intent in its turn.
 #[inline]
-fn stops_at_lock(cx: &mut Context, origin: Origin, classified: &Classified<'_>, out: &mut dyn ShardOutbox) -> bool {
-    let passage = cx.pass_lock(origin, classified);
+fn stops_at_lock(
+    cx: &mut Context,
+    origin: Origin,
+    classified: &Classified<'_>,
+    commits: bool,
+    out: &mut dyn ShardOutbox,
+) -> bool {
+    let passage = match cx.pass_lock(origin, classified) {
+        LockPassage::Passes if !commits => cx.pass_intent(origin, classified),
+        passage => passage,
+    };
     if let LockPassage::Refused { is_lock } = passage {
         deliver(origin, locked_reply(is_lock), out);
     }
@@ -405,6 +451,7 @@ pub(super) fn validate(
         write_asked: write,
         write_least: if strict { rules.w } else { 0 },
         conditional: false,
+        commits: false,
         condition_read_ms: None,
         options: request.options,
         limit: Mono(cx.now.mono.0 + u64::from(request.deadline_ms.min(DEADLINE_MS_MAX)) * 1_000_000),

@@ -3,6 +3,7 @@
 //!
 //! `primary` chooses the node that decides. A write that meets another decision or a lock during its read starts again.
 
+pub(super) mod evaluation;
 mod merge_rules;
 
 use super::Coordinator;
@@ -10,7 +11,8 @@ use super::admission::{expiry_in, on_begun, reject_late};
 use super::derived::ReadProof;
 use super::large::{InBTree, is_being_joined, with_btree};
 use super::mutation::MutationInput;
-use super::reply::{deliver, locked_reply};
+use super::mutation::evaluate_mutation;
+use super::reply::{count_lookup, deliver, deliver_found, locked_reply};
 use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
 use super::timeouts::WRITE_BYTES;
 use super::transactions::steps::{give_up_lock, merge_found, undo_renewal};
@@ -32,8 +34,9 @@ use crate::value::field_expiry::is_read_of;
 use crate::value::join::wins;
 use crate::value::merge_rules::{MergeTime, string};
 use crate::value::patch::Patch;
-use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
-use crate::wire::client::{Condition, Op, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
+use crate::value::{Body, Entry, Kind, MutationResult, OwnedEntry, Version};
+use crate::wire::client::{Condition, Op, QuorumInfo, ReplyBody, Request, Status, Ttl};
+use evaluation::{Answer, Change, Draft, Evaluation};
 
 /// Rejects a string that starts with the marker of a typed value. Nodes would treat it as one, and merge it with the
 /// previous value.
@@ -95,6 +98,7 @@ impl ConditionalWrite {
             ConditionalOp::Touch { ttl } => Op::Touch { ttl: *ttl },
             ConditionalOp::Mutate { mutation, new_ttl } => Op::of_mutation(mutation, *new_ttl),
             ConditionalOp::Step { step, .. } => Op::Transact { step },
+            ConditionalOp::Refresh => Op::Get,
         }
     }
 
@@ -168,16 +172,72 @@ impl Coordinator {
         result: ReadResult<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        let (origin, subject) = (task.origin, &task.subject);
         if let ConditionalOp::Step { step, .. } = &conditional.change {
             return self.decide_step(cx, task, conditional, step, result, out);
+        }
+        let evaluation = self.evaluate(cx, &task.subject, conditional, result, None);
+        let cause = if conditional.condition == Condition::IfAbsent { Cause::Fill } else { Cause::Write };
+        cx.export(Cause::Write);
+        self.carry_out(cx, task, conditional, (evaluation, result), out);
+        cx.export(cause);
+    }
+
+    /// Writes the change of an evaluation, or replies without one.
+    pub(super) fn carry_out(
+        &mut self,
+        cx: &mut Context,
+        task: Task,
+        conditional: &ConditionalWrite,
+        (evaluation, result): (Result<Evaluation, Refused>, ReadResult<'_>),
+        out: &mut dyn ShardOutbox,
+    ) {
+        match evaluation {
+            Ok(Evaluation::Change(mut change)) => self.write_decided(cx, task, Ok(change.write()), out),
+            Ok(Evaluation::Unchanged(answer)) if conditional.change.is_query() => {
+                let body = answer.reply(result.quorum_info).body;
+                let is_hit = matches!(body, ReplyBody::Value { version, .. } if version != Version::ZERO);
+                count_lookup(cx, task.subject.hash, ReadKind::Query, is_hit);
+                deliver_found(task.origin, body, result.quorum_info, out);
+            }
+            Ok(Evaluation::Unchanged(answer)) => {
+                self.reply_unchanged(cx, task, result.found, &answer, result.quorum_info, out)
+            }
+            Err(refused) => on_begun(cx, task.origin, Err(refused), out),
+        }
+    }
+
+    /// Replies to a write that has changed nothing. `found` is the entry that it has seen.
+    pub(super) fn reply_unchanged(
+        &mut self,
+        cx: &mut Context,
+        task: Task,
+        found: Option<&Entry<'_>>,
+        answer: &Answer,
+        quorum_info: QuorumInfo,
+        out: &mut dyn ShardOutbox,
+    ) {
+        cx.stats.errors += u64::from(answer.is_error());
+        self.reply_after_holders(cx, task, found, answer.reply(quorum_info), out);
+    }
+
+    /// Runs a write that depends on the value, and stores nothing. With a `draft`, `result` has its entry.
+    pub(super) fn evaluate(
+        &mut self,
+        cx: &mut Context,
+        subject: &RequestKey,
+        conditional: &ConditionalWrite,
+        result: ReadResult<'_>,
+        draft: Option<Draft<'_>>,
+    ) -> Result<Evaluation, Refused> {
+        if let ConditionalOp::Step { step, .. } = &conditional.change {
+            return self.evaluate_apply(cx, subject, (step, conditional.careful), result);
         }
         let ReadResult { found, since, known, quorum_info, .. } = result;
         let wall = cx.replica.served_until(cx.now);
         let found = found.filter(|found| !is_flushed(found.version, known));
         let has_merge_rules = !matches!(conditional.change, ConditionalOp::Mutate { .. })
             && cx.replica.has_merge_rules(subject.namespace);
-        // The condition must hold for the value that `write_as_mutation` will change.
+        // The condition must hold for the value that `evaluate_as_mutation` will change.
         let is_held = has_merge_rules && cx.replica.held(subject.slot, &subject.key_ref()).is_some();
         let joined = is_held.then(|| merge_found(cx, subject, found, known)).flatten();
         let joined = joined.as_ref().map(OwnedEntry::as_entry);
@@ -188,7 +248,10 @@ impl Coordinator {
             && cx.replica.is_linked(subject.namespace);
         let current = current.filter(|entry| !minds_ghosts || !has_newer_ghost(cx, subject, entry.version));
         let live = current.filter(|entry| entry.is_live(wall));
+        let is_counted =
+            conditional.condition == Condition::COUNTED && matches!(conditional.change, ConditionalOp::Delete);
         let met = match conditional.condition {
+            _ if is_counted => subject.commits || subject.copies == 1,
             Condition::Always => true,
             Condition::IfAbsent => live.is_none(),
             Condition::IfVersion(version) => live.is_some_and(|entry| entry.version == version),
@@ -197,20 +260,20 @@ impl Coordinator {
             cx.replica.sample_read(subject.hash, ReadKind::Internal, live.is_some());
         }
         if !met {
-            let reply = match live {
-                Some(entry) => Reply {
-                    body: ReplyBody::Written { version: entry.version },
-                    worth: quorum_info,
-                    ..Reply::status(0, Status::Conflict)
-                },
-                None => Reply { worth: quorum_info, ..Reply::status(0, Status::Conflict) },
-            };
-            return self.reply_after_holders(cx, task, current, reply, out);
+            return Ok(Evaluation::Unchanged(Answer::status(Status::Conflict, live.map(|entry| entry.version))));
         }
+
         // The new version must exceed every version that the quorum holds, evicted or deleted, even if this node never
         // held it.
         let known = current.map_or(known, |entry| known.max(entry.version));
         cx.replica.raise_clock(known.hlc, cx.now);
+        if is_counted {
+            let answer = Some(MutationResult::Number(live.is_some().into()).encode_reused());
+            return Ok(Evaluation::Change(Change {
+                answer,
+                ..Change::replacement(None, Expiry::Never, Stamp::Newest)
+            }));
+        }
         let rules = cx.replica.rules(subject.namespace).expect("a request has a known namespace");
         let proof = ReadProof::new(&cx.view, rules, subject, quorum_info, conditional.careful);
         let time = MergeTime { wall, is_session: rules.has_sessions() };
@@ -220,14 +283,11 @@ impl Coordinator {
         };
         let (value, expiry) = match &conditional.change {
             ConditionalOp::Mutate { mutation, new_ttl } => {
-                let input = MutationInput { bytes: mutation, new_ttl: *new_ttl, found, known, proof };
-                return self.run_mutation(cx, task, input, quorum_info, out);
+                let input = MutationInput { bytes: mutation, new_ttl: *new_ttl, found, known, proof, draft };
+                return evaluate_mutation(cx, subject, input);
             }
             ConditionalOp::Put { value, ttl } => {
-                let value = match plain(live, value) {
-                    Ok(value) => value,
-                    Err(refused) => return on_begun(cx, origin, Err(refused), out),
-                };
+                let value = plain(live, value)?;
                 let expiry = match (live, ttl) {
                     (Some(entry), Ttl::Keep) => Ok(entry.key_expires_at().map_or(Expiry::Never, Expiry::At)),
                     (None, Ttl::Keep) => expiry(Ttl::Default),
@@ -235,23 +295,23 @@ impl Coordinator {
                 };
                 (Some(value), expiry)
             }
-            ConditionalOp::Step { .. } => unreachable!("`decide_step` has run it"),
+            ConditionalOp::Step { .. } | ConditionalOp::Refresh => unreachable!("it is no command"),
             ConditionalOp::Delete => (None, Ok(Expiry::Never)),
             ConditionalOp::Touch { ttl } => match live {
                 Some(Entry { body: Body::Value(value), .. }) => (Some(*value), expiry(*ttl)),
                 Some(_) | None => {
                     cx.stats.misses += 1;
-                    let reply = Reply { worth: quorum_info, ..Reply::status(0, Status::NotFound) };
-                    return self.reply_after_holders(cx, task, current, reply, out);
+                    return Ok(Evaluation::Unchanged(Answer::status(Status::NotFound, None)));
                 }
             },
         };
-        if let (Some(value), Ok(expiry)) = (value, &expiry)
+        let expiry = expiry?;
+        if let Some(value) = value
             && (has_merge_rules || Kind::of_value(value) == Some(Kind::String))
-            && let Some(bytes) = &merge_rules::mutation_for(subject, conditional, live, (value, *expiry), time)
+            && let Some(bytes) = &merge_rules::mutation_for(subject, conditional, live, (value, expiry), time)
         {
-            let input = MutationInput { bytes, new_ttl: Ttl::Default, found: current, known, proof };
-            return self.write_as_mutation(cx, task, input, out);
+            let input = MutationInput { bytes, new_ttl: Ttl::Default, found: current, known, proof, draft };
+            return merge_rules::evaluate_as_mutation(cx, subject, input);
         }
         let advance = match conditional.change {
             ConditionalOp::Touch { .. } => proof.advance(),
@@ -260,6 +320,7 @@ impl Coordinator {
             ConditionalOp::Put { .. }
             | ConditionalOp::Delete
             | ConditionalOp::Mutate { .. }
+            | ConditionalOp::Refresh
             | ConditionalOp::Step { .. } => proof.advance_of_replacement(),
         };
         // A tombstone just above a session's version would not cover the new elements of another region.
@@ -271,11 +332,7 @@ impl Coordinator {
         let touched =
             value.filter(|value| is_touch && value.len() >= BULK_BYTES_MIN && Kind::of_value(value).is_none());
         let patch = live.zip(touched).map(|(live, value)| Patch::empty(live.version, value));
-        let new = expiry.map(|expiry| NewWrite { stamp, patch: patch.as_deref(), ..NewWrite::plain(value, expiry) });
-        let cause = if conditional.condition == Condition::IfAbsent { Cause::Fill } else { Cause::Write };
-        cx.export(Cause::Write);
-        self.write_decided(cx, task, new, out);
-        cx.export(cause);
+        Ok(Evaluation::Change(Change { patch, ..Change::replacement(value, expiry, stamp) }))
     }
 
     /// Writes the result of a decision.

@@ -90,7 +90,7 @@ impl Coordinator {
         let hash = key.hash;
         let (rules, spec, _) = self.own_quorum_spec(cx, key.namespace, hash, consistency)?;
         // With two layouts, nodes number the members differently.
-        if spec.read != BOTH || cx.view.other_layout.is_some() || cx.locks.contains(hash) || cx.waits_for_load(hash) {
+        if spec.read != BOTH || cx.view.other_layout.is_some() || cx.is_locked(hash) || cx.waits_for_load(hash) {
             return None;
         }
         let (slot, wall) = (rules.slot, cx.replica.served_until(cx.now));

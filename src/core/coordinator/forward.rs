@@ -6,6 +6,7 @@
 //! `HOPS_MAX` hops.
 
 use super::Coordinator;
+use super::edits::{knows_commit, without_commit};
 use super::flow::{ends_flight, meter};
 use super::in_flight::Operation;
 use super::leased::holders::has_holder;
@@ -44,6 +45,8 @@ pub(super) struct Forwarded {
     pub(super) client_deadline: Option<Wall>,
     /// The request does not time out before this, because the owner may have a deadline until then.
     pub(super) waits_until: Mono,
+    /// The frame of an edit that this node may start again (`edits::retries`).
+    pub(super) retry: Option<Box<[u8]>>,
 }
 
 /// Chooses a reachable owner, in this zone if possible. `near_turn` selects among the owners in this zone, and
@@ -94,7 +97,7 @@ impl Coordinator {
         let (request, now) = (classified.request, cx.now.mono);
         let (from, hops) = match origin {
             Origin::Peer { shard, hops, .. } => (Some(shard.node), hops),
-            Origin::Caller(_) | Origin::Nobody => (None, 0),
+            Origin::Caller(_) | Origin::Retry { .. } | Origin::Turn(_) | Origin::Nobody => (None, 0),
         };
         if from.is_some() && (!origin.may_be_forwarded() || self.is_fit(cx) && first.is_none()) {
             let message = "this node does not own the key: the sender's layout is old";
@@ -113,6 +116,10 @@ impl Coordinator {
             let status = Status::Unavailable { need: subject.write, have: 0 };
             return Err(self.unfit(cx).unwrap_or_else(|| refused(status, "no owner of the key can be reached")));
         };
+        subject.commits = subject.commits && knows_commit(cx, to);
+        if subject.options.id.is_some() && !subject.commits {
+            return Err(without_commit());
+        }
         let writes = !matches!(classified.intent, Intent::Read);
         let limit = if writes { limits::WRITE_TIMEOUT } else { limits::READ_TIMEOUT };
         let (deadline, client_deadline) = (subject.limit.min(now + limit), request.options.deadline);
@@ -131,6 +138,7 @@ impl Coordinator {
             false => Duration::ZERO,
         };
         let waits_until = subject.limit.min(now + patience);
+        let retry = self.prepare_retry(cx, origin, &mut subject, request);
         cx.peers.on_ask(to, now);
         // A fenced node's time may be wrong.
         if classified.intent.writes() && cx.view.fence.is_none() {
@@ -141,7 +149,7 @@ impl Coordinator {
         subject.options.embedded = is_embedded && (reads_first || !writes);
         // Only the client's own node has a vote that is as fresh as the request.
         let takes_vote = matches!(classified.intent, Intent::Step(bytes, _) if step::takes_vote(bytes));
-        let wants_vote = is_embedded && (reads_first || takes_vote) && request.vote.is_none();
+        let wants_vote = is_embedded && (reads_first || takes_vote) && request.vote.is_none() && !subject.commits;
         let is_lock = matches!(classified.intent, Intent::Step(bytes, _) if step::is_lock(bytes));
         // A lock must also cover the holders of leases, which only the deciding owner asks.
         let locks_here =
@@ -152,7 +160,8 @@ impl Coordinator {
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
         let task = Task { origin, subject, deadline };
-        let forwarded = Forwarded { task, started: now, to, writes, is_edit, lock, client_deadline, waits_until };
+        let forwarded =
+            Forwarded { task, started: now, to, writes, is_edit, lock, client_deadline, waits_until, retry };
         let (id, parked) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
         meter(cx, (id, &parked.task().subject), to, WindowKind::forward, bytes);
         cx.stats.forwarded += 1;
@@ -175,7 +184,7 @@ impl Coordinator {
         }
         let id = OperationId(reply.id);
         match self.requests.get(id) {
-            Some(Operation::Forwarded(Forwarded { task, started, to, lock, .. }))
+            Some(Operation::Forwarded(Forwarded { task, started, to, lock, retry, .. }))
                 if cx.member_of(from) == Some(*to) =>
             {
                 // The reply that follows an early one was held back, so it is no sample of the latency.
@@ -188,6 +197,9 @@ impl Coordinator {
                 }
                 if matches!(reply.status, Status::ClockSkew | Status::NotReady) {
                     cx.peers.on_refused(*to, cx.now.mono);
+                }
+                if retry.is_some() {
+                    return self.on_retryable_reply(cx, id, reply, out);
                 }
                 let completed = lock.as_ref().map(|lock| self.complete_lock(cx, (&task.subject, lock), from, reply));
                 deliver(task.origin, completed.unwrap_or(*reply), out);
@@ -206,6 +218,9 @@ impl Coordinator {
             && task.deadline <= cx.now.mono
         {
             cx.peers.on_timeout(to, started, cx.now.mono);
+            if self.retry_forwarded(cx, id, out) {
+                return;
+            }
             let status = if writes { Status::Unknown } else { Status::Unavailable { need: 1, have: 0 } };
             self.fail(cx, id, status, None, writes, out);
         }

@@ -88,7 +88,7 @@ impl Operation {
             }
             Self::DirectRead(direct) => direct.heap_bytes(),
             Self::HeldReply(held) => held.frame.len() as u64,
-            Self::Forwarded(_) => 0,
+            Self::Forwarded(forwarded) => forwarded.retry.as_ref().map_or(0, |frame| frame.len() as u64),
         };
         self.task().subject.key.len() as u64 + buffered
     }
@@ -231,7 +231,7 @@ impl InFlight {
                 // The next soft timeout asks owners that have come back.
                 Operation::Read(_) | Operation::DirectRead(_) | Operation::HeldReply(_) => true,
                 Operation::Write(_) | Operation::SmallWrite(_) => operation.task().origin != Origin::Nobody,
-                Operation::Forwarded(_) => false,
+                Operation::Forwarded(forwarded) => forwarded.retry.is_some(),
             };
             self.due.add_next(cx.now.mono, fired, operation.task().deadline, repeats);
             self.leave_queue(fired.id);
@@ -370,6 +370,7 @@ mod tests {
 
     fn park(requests: &mut InFlight, cx: &mut Context, key_bytes: u64) -> OperationId {
         let subject = RequestKey {
+            commits: false,
             namespace: NamespaceId(1),
             slot: NamespaceSlot(0),
             hash: KeyHash(1),
@@ -389,6 +390,7 @@ mod tests {
         };
         let task = Task { origin: Origin::Nobody, subject, deadline: Mono(u64::MAX) };
         let forwarded = Forwarded {
+            retry: None,
             task,
             started: Mono(0),
             to: 0,

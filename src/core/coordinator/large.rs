@@ -93,7 +93,7 @@ pub(super) fn with_btree(
             Some(Step::Apply { effect, .. } | Step::Write { effect, .. }) => effect.delta().unwrap_or_default(),
             _ => &[],
         },
-        ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } => &[],
+        ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } | ConditionalOp::Refresh => &[],
     };
     let is_large = found.is_some_and(Entry::is_large) || cx.replica.large(slot, &key).is_some();
     if !is_large && !needs_btree(cx, &key, result.since.or(found), mutation) {

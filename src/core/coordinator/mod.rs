@@ -9,7 +9,8 @@
 //! - `small_write`: counts the acknowledgements of a write while nothing is unusual
 //! - `early_reply`, `direct_read`: answer an edit or a read for other owners in one round trip
 //! - `read_repair`: updates stale replicas after a read
-//! - `primary`, `takeover`, `conditional`, `mutation`, `derived`: writes that depend on the current value
+//! - `edits`: writes that depend on the current value, through the commit
+//! - `primary`, `takeover`, `conditional`, `mutation`, `derived`: their commands, and the way without the commit
 //! - `reclaim`: mutations that remove dead elements
 //! - `transactions`: the steps of transactions, and their batch logs
 //! - `large`: requests for a large collection that the local copy may lack
@@ -26,6 +27,7 @@ mod conditional;
 mod derived;
 mod direct_read;
 mod early_reply;
+mod edits;
 mod flow;
 mod forward;
 mod in_flight;
@@ -59,13 +61,14 @@ pub(crate) use write::WriteVote;
 
 use crate::context::Context;
 use crate::id::{KeyHash, NodeId, PartitionId};
-use crate::limits::WRITE_TIMEOUT;
+use crate::limits::{WRITE_SOFT_TIMEOUT, WRITE_TIMEOUT};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::ring::hot_keys::HotKeys;
 use crate::striped::Striped;
 use crate::time::Mono;
 use crate::wire::client::Status;
+use edits::Edits;
 use flow::SendQueue;
 use in_flight::{InFlight, Operation};
 use local::hits::Uses;
@@ -84,6 +87,7 @@ use write_quorum::WriteResponse;
 /// The requests that this shard coordinates or has forwarded.
 pub(crate) struct Coordinator {
     requests: InFlight,
+    edits: Edits,
     send_queue: SendQueue,
     /// The current request has left the send queue, and must not enter it again.
     is_resuming: bool,
@@ -103,6 +107,7 @@ impl Coordinator {
     pub(crate) fn new(cx: &mut Context) -> Self {
         Self {
             requests: InFlight::new(cx),
+            edits: Edits::new(cx),
             send_queue: SendQueue::default(),
             is_resuming: false,
             has_new_waiter: false,
@@ -123,7 +128,7 @@ impl Coordinator {
 
     /// The numbers of requests in flight, and of batch logs.
     pub(crate) fn open(&self) -> (usize, usize) {
-        (self.requests.len(), self.batch_log.len())
+        (self.requests.len() + self.edits.len(), self.batch_log.len())
     }
 
     /// Whether half of the slots for requests are taken. Background work then yields to clients.
@@ -147,7 +152,9 @@ impl Coordinator {
 
     /// Whether a caller waits for a request that this node coordinates.
     pub(crate) fn has_callers(&self) -> bool {
-        self.send_queue.len() > 0 || self.requests.coordinated().any(|(task, _)| task.origin != Origin::Nobody)
+        self.send_queue.len() > 0
+            || self.edits.has_callers()
+            || self.requests.coordinated().any(|(task, _)| task.origin != Origin::Nobody)
     }
 
     /// Whether this node still coordinates a request that began at or before `since`.
@@ -177,12 +184,16 @@ impl Coordinator {
 
     /// When a timer is due next.
     pub(crate) fn next_due(&self) -> Option<Mono> {
-        [self.requests.next_due(), self.batch_log.next_due(), self.send_queue.next_due()].into_iter().flatten().min()
+        [self.requests.next_due(), self.edits.next_due(), self.batch_log.next_due(), self.send_queue.next_due()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Fires all request timers that are due.
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
         self.on_flow_timeout(cx, out);
+        self.on_edit_timeout(cx, out);
         while let Some(timer @ Timer { id, kind, .. }) = self.requests.due(cx) {
             if kind != TimerKind::Hedge && !cx.promises.is_idle() {
                 self.revoke_silent_holders(cx, id);
@@ -208,7 +219,13 @@ impl Coordinator {
                     self.continue_write(cx, id, next, out);
                 }
                 (Some(Operation::Forwarded(forwarded)), TimerKind::SoftTimeout) => {
-                    cx.peers.on_silence(forwarded.to, forwarded.started, cx.now.mono);
+                    // An edit that may be retried gets this timer again, for a peer that falls silent later.
+                    let last_timer = forwarded.retry.as_ref().map(|_| cx.now.mono - WRITE_SOFT_TIMEOUT);
+                    let since = forwarded.started.max(last_timer.unwrap_or_default());
+                    cx.peers.on_silence(forwarded.to, since, cx.now.mono);
+                    if cx.peers.refuses(forwarded.to, cx.now.mono) {
+                        self.retry_elsewhere(cx, id, out);
+                    }
                 }
                 (Some(Operation::Forwarded(_)), TimerKind::Timeout) => self.time_out_forwarded(cx, id, out),
                 (Some(Operation::DirectRead(_)), TimerKind::Hedge) => {}
@@ -240,8 +257,13 @@ impl Coordinator {
         may_answer: bool,
         out: &mut dyn ShardOutbox,
     ) {
+        if let Some(node) = cx.view.members.get(usize::from(member)).map(|member| member.node) {
+            self.with_commit(cx, out, |commit, _, _| commit.on_link_lost(node));
+        }
         for id in self.requests.ids() {
-            if !(may_answer && matches!(self.requests.get(id), Some(Operation::Forwarded(it)) if it.writes)) {
+            if !(may_answer
+                && matches!(self.requests.get(id), Some(Operation::Forwarded(it)) if it.writes && it.retry.is_none()))
+            {
                 self.lose(cx, id, member, out);
             }
         }
@@ -258,6 +280,9 @@ impl Coordinator {
             Some(Operation::Write(write)) => {
                 let next = write.record(cx, id, member, WriteResponse::Lost, out);
                 self.continue_write(cx, id, next, out);
+            }
+            Some(Operation::Forwarded(it)) if it.to == member && it.retry.is_some() => {
+                self.retry_elsewhere(cx, id, out)
             }
             // A write may still run there until its deadline, so the caller must not retry earlier.
             Some(Operation::Forwarded(it)) if it.to == member && it.task.subject.options.deadline.is_none() => {
@@ -304,6 +329,7 @@ impl Coordinator {
             if let Some(Operation::Forwarded(forwarded)) = self.requests.get(id)
                 && forwarded.to == member
                 && (!forwarded.writes || now < forwarded.started + WRITE_TIMEOUT)
+                && !self.retry_forwarded(cx, id, out)
             {
                 let message = "the node that owns the key stopped before it ran the request: retry";
                 self.fail(cx, id, Status::NotOwner, Some(message), false, out);
@@ -356,9 +382,10 @@ impl Coordinator {
     /// A client's link closed. Its requests continue so that the replicas converge, but get no reply.
     pub(crate) fn on_caller_lost(&mut self, cx: &mut Context, link: u64) {
         self.send_queue.on_caller_lost(link);
+        self.edits.on_caller_lost(link);
         for id in self.requests.ids() {
             let Some(task) = self.requests.get_mut(id).map(Operation::task_mut) else { continue };
-            if matches!(task.origin, Origin::Caller(caller) if caller.link == link) {
+            if task.origin.is_of_link(link) {
                 task.origin = Origin::Nobody;
                 cx.open_writes.on_answered(id.index());
             }

@@ -6,19 +6,16 @@
 //! that this node has not seen merges both copies (`replica`). Its response counts as a vote, because it holds this
 //! mutation too. A mutation that changes nothing writes nothing.
 
-use super::Coordinator;
-use super::admission::{expiry_in, on_begun};
+use super::admission::expiry_in;
+use super::conditional::evaluation::{Answer, Change, Draft, Evaluation};
 use super::derived::{ReadProof, advance_in};
 use super::large::{needs_btree, rejected};
-use super::reply::{count_lookup, deliver_found};
-use super::request::{Refused, RequestKey, Task, refused};
-use super::write::{Expiry, NewWrite};
+use super::request::{Refused, RequestKey, refused};
+use super::write::Expiry;
 use crate::context::Context;
 use crate::context::routes::Route;
 use crate::context::snapshots::Turn;
 use crate::limits::VALUE_BYTES_MAX;
-use crate::outbox::ShardOutbox;
-use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
 use crate::scratch::Scratch;
 use crate::storage::NamespaceSlot;
@@ -27,10 +24,10 @@ use crate::value::crdt::{grows, latest_run};
 use crate::value::field_expiry::expires_within;
 use crate::value::join::newer_first;
 use crate::value::large::Rejection;
-use crate::value::mutation::{Base, WrongKind, is_query, run};
+use crate::value::mutation::{Base, WrongKind, run};
 use crate::value::patch::{self, Patch};
 use crate::value::{Body, Entry, Hlc, Joined, Kind, Mutation, MutationOp, MutationResult, Version, in_place, join};
-use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status, Ttl};
+use crate::wire::client::{Status, Ttl};
 use crate::wire::peer::KeyRef;
 use std::borrow::Cow;
 
@@ -46,6 +43,7 @@ pub(super) struct MutationInput<'a> {
     /// The newest version that the quorum holds or may have forgotten.
     pub(super) known: Version,
     pub(super) proof: ReadProof,
+    pub(super) draft: Option<Draft<'a>>,
 }
 
 /// The new value that a mutation produced.
@@ -57,46 +55,18 @@ pub(super) struct Mutated {
     pub(super) at: Version,
 }
 
-impl Coordinator {
-    /// Runs a mutation after its quorum read, on the quorum's value merged with the local one.
-    pub(super) fn run_mutation(
-        &mut self,
-        cx: &mut Context,
-        task: Task,
-        input: MutationInput<'_>,
-        quorum_info: QuorumInfo,
-        out: &mut dyn ShardOutbox,
-    ) {
-        let origin = task.origin;
-        let RequestKey { slot, copies, .. } = task.subject;
-        let written = apply_mutation(cx, slot, &task.subject.key_ref(), copies, input);
-        let (answer, version, new) = match written {
-            Ok(written) => written,
-            Err(refused) => return on_begun(cx, origin, Err(refused), out),
-        };
-        match new {
-            Some(Mutated { value, patch, expiry, at }) => {
-                let new = NewWrite {
-                    value: Some(&value),
-                    expiry,
-                    stamp: Stamp::Mutated(at.hlc),
-                    patch: patch.as_deref(),
-                    answer: Some(answer),
-                    is_edit: true,
-                };
-                self.write_decided(cx, task, Ok(new), out);
-            }
-            None => {
-                let body = ReplyBody::Value { version, expires_at: None, value: &answer };
-                if is_query(input.bytes) {
-                    count_lookup(cx, task.subject.hash, ReadKind::Query, version != Version::ZERO);
-                    return deliver_found(origin, body, quorum_info, out);
-                }
-                let reply = Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) };
-                self.reply_after_holders(cx, task, input.found, reply, out);
-            }
-        }
-    }
+/// Runs a mutation on the quorum's value merged with the local one, or on the draft.
+pub(super) fn evaluate_mutation(
+    cx: &mut Context,
+    subject: &RequestKey,
+    input: MutationInput<'_>,
+) -> Result<Evaluation, Refused> {
+    let (answer, version, new) = apply_mutation(cx, subject.slot, &subject.key_ref(), subject.copies, input)?;
+    let Some(Mutated { value, patch, expiry, at }) = new else {
+        return Ok(Evaluation::Unchanged(Answer::value(Status::Ok, version, answer)));
+    };
+    let (value, stamp, answer) = (Some(value), Stamp::Mutated(at.hlc), Some(answer));
+    Ok(Evaluation::Change(Change { value, expiry, stamp, patch, answer, is_edit: true }))
 }
 
 /// Applies a mutation without storing anything. Returns its encoded result, the version that it found (`ZERO`: no
@@ -106,7 +76,7 @@ pub(super) fn apply_mutation(
     slot: NamespaceSlot,
     key: &KeyRef<'_>,
     copies: u8,
-    MutationInput { bytes: mutation_bytes, new_ttl, found, known, proof }: MutationInput<'_>,
+    MutationInput { bytes: mutation_bytes, new_ttl, found, known, proof, draft }: MutationInput<'_>,
 ) -> Result<(Scratch, Version, Option<Mutated>), Refused> {
     let Some(mutation) = Mutation::decode(mutation_bytes) else {
         return Err(refused(Status::Unsupported, "this node does not know such a change of a value: upgrade it"));
@@ -122,7 +92,8 @@ pub(super) fn apply_mutation(
     };
 
     let (at, has_own, forgotten) = cx.replica.stamp_mutation(cx.now, slot, key, known, has_value, advance);
-    let own = has_own.is_some().then(|| cx.replica.held(slot, key)).flatten();
+    let has_own = has_own.is_some();
+    let own = draft.map(|draft| draft.entry).or_else(|| has_own.then(|| cx.replica.held(slot, key))?);
     let mut joined = Vec::new();
     let entry = match (own, found) {
         (Some(own), Some(found)) => {
@@ -179,7 +150,8 @@ pub(super) fn apply_mutation(
         }
     }
     if is_own && needs_btree(cx, key, entry.as_ref(), mutation_bytes) {
-        let ran = cx.replica.setting(key).run(cx.replica.large(slot, key), &mutation, &base, at);
+        let large = draft.map_or_else(|| cx.replica.large(slot, key), |draft| draft.large);
+        let ran = cx.replica.setting(key).run(large, &mutation, &base, at);
         let (answer, new) = ran.map_err(|rejection| rejected(rejection, value_max))?;
         let new = new.map(|(value, expires_at)| Mutated {
             value: value.into(),

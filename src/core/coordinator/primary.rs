@@ -130,7 +130,7 @@ impl Coordinator {
             if let Some(next) = next
                 && let Some(Operation::Read(Read { conditional: Some(conditional), .. })) = self.requests.get_mut(id)
             {
-                conditional.left_to = Some(cx.view.members[usize::from(next)].node);
+                conditional.left_to = Some(cx.view.members[usize::from(next)].node.into());
             }
         }
     }
@@ -190,11 +190,12 @@ impl Coordinator {
             if let Some(Operation::Read(Read { task, started, conditional: Some(conditional), .. })) =
                 self.requests.at_mut(index)
                 && task.subject.key_ref() == *key
+                && !conditional.is_refresh()
             {
                 if stands_before && may_stand(conditional, *started, cx.now.mono) {
                     gives_way = false;
                 } else {
-                    conditional.left_to = Some(node);
+                    conditional.left_to = Some(node.into());
                 }
             }
         }

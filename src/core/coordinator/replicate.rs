@@ -50,7 +50,7 @@ impl<Votes> Write<Votes> {
     pub(super) fn end_copies(&self, cx: &Context, needed: u8, out: &mut dyn ShardOutbox) {
         // The decision hurries the forwarder's copy, and the reply waits for no other.
         let has_holder = || has_holder(cx, &self.task.subject, None);
-        out.end_copies(if self.sends_decision {
+        out.end_copies(if self.sends_decision || self.is_answered {
             0
         } else if has_holder() {
             u8::MAX

@@ -3,7 +3,7 @@
 //! This file decides nothing. A reply borrows its value from the memtable or from a message, and never carries an
 //! expired value. An error has a message if its status is not specific enough.
 
-use crate::context::Context;
+use crate::context::{Context, Event};
 use crate::id::KeyHash;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
@@ -54,8 +54,10 @@ pub(super) fn answer_failure(
     maybe_applied: bool,
     out: &mut dyn ShardOutbox,
 ) {
-    if origin == Origin::Nobody {
-        return;
+    match origin {
+        Origin::Nobody => return,
+        Origin::Turn(hash) => return cx.emit(Event::Stored(hash, Err((status, message.map(str::to_owned))))),
+        Origin::Caller(_) | Origin::Retry { .. } | Origin::Peer { .. } => {}
     }
     cx.stats.errors += 1;
     match status {
@@ -73,6 +75,12 @@ pub(super) fn deliver(origin: Origin, reply: Reply<'_>, out: &mut dyn ShardOutbo
     match origin {
         Origin::Caller(caller) => out.reply(caller, &Reply { id: caller.id, ..reply }),
         Origin::Peer { shard, id, .. } => out.send(shard, &PeerMessage::ForwardReply(Reply { id, ..reply })),
+        Origin::Retry { caller, .. } => {
+            let is_result =
+                matches!(reply.status, Status::Ok | Status::NotFound | Status::Conflict | Status::WrongKind);
+            out.reply(caller, &Reply { id: caller.id, maybe_applied: !is_result, ..reply });
+        }
+        Origin::Turn(_) => unreachable!("the write of a turn ends with an event"),
         Origin::Nobody => {}
     }
 }

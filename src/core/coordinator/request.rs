@@ -43,6 +43,8 @@ pub(super) struct RequestKey {
     pub(super) write_least: u8,
     /// The new value depends on the previous one, so it must not replace a newer write.
     pub(super) conditional: bool,
+    /// It uses the commit: here, if this node coordinates it.
+    pub(super) commits: bool,
     /// For a write with a condition: the milliseconds that its read took, at most 255 (`takeover`).
     pub(super) condition_read_ms: Option<u8>,
     /// The options that the client sent.
@@ -85,8 +87,8 @@ pub(super) struct ConditionalWrite {
     pub(super) condition: Condition,
     /// Another node may coordinate the same key, so the read announces this decision to all owners.
     pub(super) careful: bool,
-    /// The node that this write yields to, because it is about to decide on the same key.
-    pub(super) left_to: Option<NodeId>,
+    /// The node that this write yields to, because it is about to decide on the same key. It is seldom set.
+    pub(super) left_to: Option<Box<NodeId>>,
     /// An owner has refused the read, because another node has locked its copy.
     pub(super) met_lock: bool,
     /// Its lock has counted a carried vote. The voting copy is not locked yet.
@@ -96,6 +98,10 @@ pub(super) struct ConditionalWrite {
 impl ConditionalWrite {
     pub(super) fn new(change: ConditionalOp, condition: Condition) -> Self {
         Self { change, condition, careful: false, left_to: None, met_lock: false, is_provisional: false }
+    }
+
+    pub(super) fn is_refresh(&self) -> bool {
+        matches!(self.change, ConditionalOp::Refresh)
     }
 
     /// Whether it is an `if_absent` or `if_version` write, or commits a transaction that has read its one key. Only one
@@ -119,6 +125,8 @@ pub(super) enum ConditionalOp {
     Mutate { mutation: Scratch, new_ttl: Ttl },
     /// A step of a transaction. With `lock`, its read locks the copies for this transaction and this time.
     Step { step: Box<[u8]>, lock: Option<(TransactionId, Duration)> },
+    /// The read of a turn, for the edits that wait in it (`edits`).
+    Refresh,
 }
 
 impl ConditionalOp {
@@ -127,6 +135,7 @@ impl ConditionalOp {
         match self {
             Self::Mutate { mutation, .. } => !is_query(mutation),
             Self::Step { step, .. } => step::may_mutate(step),
+            Self::Refresh => true,
             Self::Put { .. } | Self::Delete | Self::Touch { .. } => false,
         }
     }
@@ -141,7 +150,7 @@ impl ConditionalOp {
         match self {
             Self::Put { value: bytes, .. } | Self::Step { step: bytes, .. } => bytes.len(),
             Self::Mutate { mutation, .. } => mutation.len(),
-            Self::Delete | Self::Touch { .. } => 0,
+            Self::Delete | Self::Touch { .. } | Self::Refresh => 0,
         }
     }
 

@@ -79,8 +79,18 @@ impl Write<Acks> {
     /// The same write with the full state.
     #[cold]
     pub(super) fn widen(self) -> Write {
-        let Self { task, started, votes, version, expiry, pin, answer, sends_decision } = self;
-        Write { votes: votes.widen(&task.subject), task, started, version, expiry, pin, answer, sends_decision }
+        let Self { task, started, votes, version, expiry, pin, answer, sends_decision, is_answered } = self;
+        Write {
+            votes: votes.widen(&task.subject),
+            task,
+            started,
+            version,
+            expiry,
+            pin,
+            answer,
+            sends_decision,
+            is_answered,
+        }
     }
 
     /// Sends the copies of a new write, and replies if the own copy is enough.

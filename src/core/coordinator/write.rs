@@ -34,10 +34,10 @@ use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::{Refusal, ReplicaState, Replicated};
 
 /// The error for a write that too few owners have memory for.
-const OWNERS_FULL: &str = "too few owners of the key have room, and nothing may be evicted";
+pub(super) const OWNERS_FULL: &str = "too few owners of the key have room, and nothing may be evicted";
 /// The error for a write that this node's disk cannot take.
 const ALONE_SINCE_START: &str = "this node has reached no other member since its start: ask another node";
-const DISK_BEHIND: &str = "this node's disk is full, failing or far behind (its `meshwork status` says which), and the namespace asks for its log";
+pub(super) const DISK_BEHIND: &str = "this node's disk is full, failing or far behind (its `meshwork status` says which), and the namespace asks for its log";
 
 /// When a write expires, before its version is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,13 +77,15 @@ pub(super) struct NewWrite<'a> {
     pub(super) answer: Option<Scratch>,
     /// The write is an edit, whose forwarder may reply early (`early_reply`).
     pub(super) is_edit: bool,
+    /// The write is the effect of a committed attempt.
+    pub(super) is_committed: bool,
 }
 
 impl<'a> NewWrite<'a> {
     /// A write that does not depend on the old value.
     #[inline]
     pub(super) fn plain(value: Option<&'a [u8]>, expiry: Expiry) -> Self {
-        Self { value, expiry, stamp: Stamp::Newest, patch: None, answer: None, is_edit: false }
+        Self { value, expiry, stamp: Stamp::Newest, patch: None, answer: None, is_edit: false, is_committed: false }
     }
 }
 
@@ -103,6 +105,8 @@ pub(super) struct Write<Votes = WriteQuorum> {
     pub(super) answer: Option<Scratch>,
     /// The forwarding node gets `PeerMessage::Decided`.
     pub(super) sends_decision: bool,
+    /// Its edits have their replies, so its copies may wait for other messages.
+    pub(super) is_answered: bool,
 }
 
 /// The fields of `PeerMessage::Replicated`.
@@ -132,7 +136,8 @@ impl Coordinator {
         new: NewWrite<'_>,
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
-        let (subject, NewWrite { value, expiry, stamp, patch, answer, is_edit }) = (&task.subject, new);
+        let (subject, NewWrite { value, expiry, stamp, patch, answer, is_edit, is_committed }) = (&task.subject, new);
+        let is_answered = is_committed && task.origin == Origin::Nobody;
         if route.rules.ack.is_durable() && cx.config.disk && cx.replica.is_disk_behind(value.is_none()) {
             return Err(refused(Status::Overloaded { retry_after_ms: 100 }, DISK_BEHIND));
         }
@@ -154,7 +159,7 @@ impl Coordinator {
             && patch.map_or(entry.body.len(), <[u8]>::len) < METERED_BYTES_MIN
             && let Some(votes) = Acks::new(cx, route)
         {
-            let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision };
+            let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision, is_answered };
             let (id, Operation::SmallWrite(write)) = self.requests.park(cx, Operation::SmallWrite(write), None) else {
                 unreachable!()
             };
@@ -174,7 +179,7 @@ impl Coordinator {
         // Without its delta the replicas pull the change.
         let entry = if entry.body.len() > VALUE_BYTES_MAX as usize { entry.without_deltas() } else { entry };
         let kept = entry.is_large().then(|| Box::new(OwnedEntry::from(&entry)));
-        let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision };
+        let write = Write { task, started, votes, version, expiry, pin, answer, sends_decision, is_answered };
         let (id, Operation::Write(write)) = self.requests.park(cx, Operation::Write(write), kept) else {
             unreachable!()
         };
@@ -629,7 +634,10 @@ pub(super) fn answer_written(
         stale: false,
         superseded: outcome.superseded,
     };
-    deliver_written(task.origin, version, answer, worth, out);
+    match task.origin {
+        Origin::Turn(hash) => cx.emit(Event::Stored(hash, Ok(worth))),
+        origin => deliver_written(origin, version, answer, worth, out),
+    }
 }
 
 /// The vote of the coordinator's own copy. Sets `after` if the vote waits for a disk ticket.

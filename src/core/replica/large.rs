@@ -67,7 +67,7 @@ impl Join {
 }
 
 /// Applies the deltas of `value` that follow `large`.
-fn apply_deltas(large: &mut Large, value: &[u8]) {
+pub(crate) fn apply_deltas(large: &mut Large, value: &[u8]) {
     for delta in deltas(value) {
         large.join_delta(&delta).into_iter().for_each(|update| large.apply(&update));
     }
@@ -129,6 +129,11 @@ impl Replica {
             Lookup::Cold(version) | Lookup::Ghost(version) => Some(version),
             Lookup::Absent => None,
         }
+    }
+
+    /// The version of the entry under a key hash.
+    pub(crate) fn version_by_hash(&self, slot: NamespaceSlot, hash: KeyHash) -> Option<Version> {
+        self.table.by_hash(slot, hash).map(|(_, entry, _)| entry.version)
     }
 
     /// Whether an encoded mutation moves a flat value of `held` bytes into a B-tree.

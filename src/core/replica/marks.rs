@@ -17,6 +17,11 @@ impl Replica {
         self.table.set_mark(slot, key.hash, key.key, mark);
     }
 
+    /// Removes the mark from the entry under a key hash.
+    pub(crate) fn clear_mark(&mut self, slot: NamespaceSlot, hash: KeyHash) {
+        self.table.clear_mark(slot, hash);
+    }
+
     /// The entry of a key if it has this mark, and whether `count_use` would change nothing.
     #[inline]
     pub(crate) fn get_marked(&self, slot: NamespaceSlot, key: &KeyRef<'_>, mark: Mark) -> Option<(Entry<'_>, bool)> {

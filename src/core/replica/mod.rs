@@ -30,7 +30,7 @@ mod namespaces;
 mod write;
 
 pub(crate) use cold::LoadResult;
-pub(crate) use large::{Join, Merged};
+pub(crate) use large::{Join, Merged, apply_deltas};
 pub(crate) use namespaces::NamespaceRules;
 pub(crate) use write::{Advance, Stamp};
 

@@ -305,6 +305,14 @@ impl Replica {
         put
     }
 
+    /// The stored `entry` has several mutations since `base`. Any of them may have begun a run of this process.
+    pub(crate) fn note_new_run(&mut self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>, base: Version) {
+        if latest_run(entry.value(), self.config.actor).is_some_and(|(first, _)| base < first && first < entry.version)
+        {
+            self.table.set_own_mutations(slot, key.hash, key.key);
+        }
+    }
+
     /// Whether the held value contains all mutations of this process's latest run.
     pub(crate) fn has_own_mutations(&self, slot: NamespaceSlot, key: &KeyRef<'_>) -> bool {
         self.table.has_own_mutations(slot, key.hash, key.key)

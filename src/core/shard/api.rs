@@ -355,9 +355,9 @@ impl Shard {
         self.regions.status(&self.cx, now)
     }
 
-    /// The number of locked keys and of batch logs. Both are zero in a mesh at rest.
+    /// The number of locks and intents, and of batch logs. Both are zero in a mesh at rest.
     pub fn open_transactions(&self) -> (usize, usize) {
-        (self.cx.locks.len(), self.coordinator.open().1)
+        (self.cx.locks.len() + self.cx.intents.len(), self.coordinator.open().1)
     }
 
     /// The state of this node's copy of a tree (copies, and partition), as an owner's.

@@ -26,6 +26,7 @@ pub use crate::coordinator::BatchHits;
 
 use crate::acceptor::{ReadRequest, SentEntry};
 use crate::anti_entropy::AntiEntropy;
+use crate::commit::Commit;
 use crate::config::ShardConfig;
 use crate::context::ledger::Account;
 use crate::context::{Context, Event};
@@ -214,7 +215,11 @@ impl Shard {
         let cx = &mut self.cx;
         match *message {
             PeerMessage::Replicate { id, ref header, ref key, ref entry, fallback_for, kind } => {
-                acceptor::on_entry(cx, &SentEntry { from, id, header, key, entry, fallback_for, kind }, out);
+                acceptor::on_entry(
+                    cx,
+                    &SentEntry { from, id, header, key, entry, fallback_for, kind, attempt: None },
+                    out,
+                );
             }
             PeerMessage::Read { id, header, key, full, decides, .. } => {
                 self.on_read(&ReadRequest { from, id, header, key, full, decides, lock: None }, out);
@@ -256,6 +261,10 @@ impl Shard {
                     self.coordinator.revoke_overdue_holders(cx);
                 }
                 cx.on_lease_message(from, (scope, message), |since| self.coordinator.has_request_since(since), out);
+            }
+            PeerMessage::Commit { hash, frame } => {
+                self.coordinator
+                    .with_commit(cx, out, |commit, cx, out| commit.on_message(cx, from, (hash, frame), out));
             }
             PeerMessage::Extend { id, deadline } => cx.extensions.grant(from, id, deadline),
             PeerMessage::Unlock { hash, holder, is_renewal: true, .. } => _ = cx.locks.undo_renewal(hash, holder),
@@ -336,6 +345,7 @@ impl Shard {
             | PeerMessage::Forward { .. }
             | PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }
+            | PeerMessage::Commit { .. }
             | PeerMessage::Extend { .. }
             | PeerMessage::Lease { .. }
             | PeerMessage::Unlock { .. } => unreachable!("`on_peer_message` has taken it"),
@@ -364,7 +374,8 @@ impl Shard {
     /// Asks for the parts of range transfers that are due, and reports the progress to the control plane.
     fn advance_transfers(&mut self, only: Option<PartitionId>, out: &mut dyn ShardOutbox) {
         transfer::request_parts(&mut self.cx, only, out);
-        let has_request_since = |since| self.coordinator.has_request_since(since);
+        let has_request_since =
+            |cx: &Context, since| self.coordinator.has_request_since(since) || Commit::has_intent_since(cx, since);
         transfer::report(&mut self.cx, has_request_since, self.regions.is_fetching(), out);
     }
 
@@ -399,6 +410,7 @@ impl Shard {
                 Some(Event::Arrived { from, key, kind, bytes, outcome }) => {
                     self.anti_entropy.on_arrived(cx, from, key, kind, bytes, &outcome);
                 }
+                Some(Event::Stored(hash, stored)) => self.coordinator.on_stored(cx, hash, &stored, out),
                 Some(Event::Changed(exports, cause)) => {
                     for export in exports {
                         let Some(namespace) = self.cx.replica.namespace_in(export.slot) else { continue };
@@ -435,9 +447,30 @@ impl Shard {
             self.end_lease_terms(out);
         }
         self.export(Cause::Write, out);
+        if self.coordinator.has_ready_turns(&self.cx) {
+            self.run_turns(out);
+        }
         if let Some(trees) = self.cx.replica.take_filled() {
             trees.into_iter().for_each(|tree| self.anti_entropy.on_filled(tree));
             self.after_background(out);
+        }
+    }
+
+    /// Ends the intents that have committed, and begins the next attempts on their keys.
+    fn run_turns(&mut self, out: &mut dyn ShardOutbox) {
+        while self.coordinator.has_ready_turns(&self.cx) {
+            self.coordinator.end_committed(&mut self.cx, out);
+            if self.cx.locks.any_ended() {
+                self.resume_unlocked(out);
+            }
+            self.coordinator.run_turns(&mut self.cx, out);
+            if self.coordinator.waiting_writes() > 0 {
+                self.resume_writes(out);
+            }
+            if self.cx.promises.has_news() {
+                self.end_lease_terms(out);
+            }
+            self.export(Cause::Write, out);
         }
     }
 
@@ -523,6 +556,7 @@ impl Shard {
 
     /// Drops what has expired in every part.
     fn maintain(&mut self, out: &mut dyn ShardOutbox) {
+        self.coordinator.with_commit(&mut self.cx, out, |commit, cx, _| commit.expire(cx));
         let (now, cx) = (self.cx.now, &mut self.cx);
         cx.snapshots.expire(now.mono);
         cx.snapshots.hinted.retain_for(&cx.hints);

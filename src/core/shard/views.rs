@@ -68,6 +68,7 @@ impl Shard {
             self.cx.replica.forget_records();
             self.cx.hidden.shrink_to(0);
             self.cx.drop_pulls();
+            self.coordinator.with_commit(&mut self.cx, out, |commit, cx, _| commit.on_reset(cx));
         }
         restore::load(&mut self.cx, usize::MAX, u64::MAX);
         restore::keep_limit(&mut self.cx);

@@ -159,6 +159,11 @@ impl Memtable {
         self.entries.set_mark(slot, hash, key, mark);
     }
 
+    /// See `Entries::clear_mark`.
+    pub(crate) fn clear_mark(&mut self, slot: NamespaceSlot, hash: KeyHash) {
+        self.entries.clear_mark(slot, hash);
+    }
+
     /// No watermark of any namespace and partition is above this reading.
     pub(crate) fn highest_watermark(&self) -> Hlc {
         self.entries.watermarks.highest()

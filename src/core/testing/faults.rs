@@ -151,6 +151,14 @@ impl Rig {
         self.publish();
     }
 
+    /// The members no longer announce the commit, so edits take the way of a rolling upgrade.
+    #[must_use]
+    pub fn without_commit(mut self) -> Self {
+        self.config.commits = false;
+        self.publish();
+        self
+    }
+
     /// Whether all members acknowledged the layout.
     pub fn set_agreed(&mut self, agreed: bool) {
         self.agreed = agreed;

@@ -14,7 +14,7 @@ use super::disk::{Content, NodeDisk};
 use super::tier::{Command, NodeTier};
 use crate::clock::MeshTime;
 use crate::config::ShardConfig;
-use crate::features::FeatureSet;
+use crate::features::{Feature, FeatureSet};
 use crate::id::{ActorId, ClusterId, KeyHasher, NodeId, ShardId};
 use crate::input::ShardInput;
 use crate::limits;
@@ -65,9 +65,15 @@ pub struct RigConfig {
     pub is_one_zone: bool,
     /// A key's Redis slot selects its partition.
     pub has_slots: bool,
+    /// The nodes know the commit. Without it they decide edits as a mesh with an older member does.
+    pub commits: bool,
 }
 
 impl RigConfig {
+    fn features(&self) -> FeatureSet {
+        if self.commits { FeatureSet::all() } else { FeatureSet::all().without(Feature::Commit) }
+    }
+
     fn cluster(&self) -> ClusterId {
         if self.has_slots { ClusterId(7).with_slot_placement(self.partitions) } else { ClusterId(7) }
     }
@@ -89,6 +95,7 @@ impl Default for RigConfig {
             seed: 1,
             is_one_zone: false,
             has_slots: false,
+            commits: true,
         }
     }
 }
@@ -512,7 +519,7 @@ impl Rig {
                 up,
                 passed_over: self.passed_over.contains(&(node, whom)),
                 near: whom == node || self.config.is_one_zone,
-                features: FeatureSet::all(),
+                features: self.config.features(),
             }
         };
         let known = &self.nodes[node];
@@ -539,7 +546,7 @@ impl Rig {
             refuses_tokens: false,
             state: if is_member { known.state } else { ReplicaState::Fallback },
             fence: known.fence,
-            on: FeatureSet::all(),
+            on: self.config.features(),
             time: Some(known.time),
             time_is_guess: known.time_is_guess,
         }

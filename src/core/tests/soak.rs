@@ -268,13 +268,15 @@ fn soak(seed: u64, requests: usize) -> (u64, u64, [u8; 32]) {
     soak.rig.run_for(Duration::from_secs(2));
     soak.judge_new();
     assert!(soak.open.is_empty(), "every request ends: {:?}", soak.open);
+    // A recovery may commit an edit after its deadline, and then writes it.
+    soak.rig.clear_fate();
+    soak.rig.heal();
+    soak.rig.run_for(Duration::from_secs(3));
     for node in 0..soak.rig.nodes() {
         if soak.rig.is_running(node) {
             assert_eq!(soak.rig.stats(node).in_flight, 0, "everything drains");
         }
     }
-    soak.rig.clear_fate();
-    soak.rig.heal();
     (soak.found, soak.judged, soak.rig.trace())
 }
 

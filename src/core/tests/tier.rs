@@ -115,6 +115,8 @@ fn edits_and_conditions_see_cold_values_at_every_owner() {
     let mut rig = rig_with(3, TIER);
     let (member, other) = ("m".repeat(600), "o".repeat(600));
     assert_written(&rig.call(A, &include("set", &member).w(3)));
+    // The key of a shard's last intent stays in memory.
+    assert_written(&rig.call(A, &include("last", "m").w(3)));
     fill(&mut rig, "default", 0..KEYS / 2);
     assert_written(&rig.call(B, &include("set", &other).w(3)));
     assert_eq!(rig.call(B, &put(1).when(Condition::IfAbsent)).status, Status::Conflict);
@@ -170,6 +172,8 @@ fn an_owner_without_the_key_does_not_take_the_slow_disks_of_the_others_for_a_mis
     let mut rig = rig_with(3, TIER);
     rig.set_exchanges(false);
     assert_written(&rig.call(A, &include("set", &"m".repeat(600)).w(3)));
+    // The key of a shard's last intent stays in memory.
+    assert_written(&rig.call(A, &include("last", "m").w(3)));
     fill(&mut rig, "default", 0..KEYS / 2);
     rig.run_for(Duration::from_secs(6));
     let key_of = |node| (0..KEYS).find(|key| rig.owners(&get(*key))[0] == node).unwrap();

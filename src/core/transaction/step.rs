@@ -303,6 +303,11 @@ fn reservation(rest: &mut Reader<'_>) -> Option<Reservation> {
 }
 
 impl<'a> Step<'a> {
+    /// Whether it writes a string or a tombstone that depends on nothing.
+    pub fn is_plain_write(&self) -> bool {
+        matches!(self, Self::Apply { base: None, times: None, effect: Effect::Put { .. } | Effect::Delete, .. })
+    }
+
     /// Encodes the step.
     pub fn encode(&self) -> Vec<u8> {
         let payload = match self {

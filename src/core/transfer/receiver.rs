@@ -99,12 +99,12 @@ pub(crate) fn request_parts(cx: &mut Context, only: Option<PartitionId>, out: &m
 /// earlier one is in flight. The shard `lacks_backlog` while it fetches that of the region links.
 pub(crate) fn report(
     cx: &mut Context,
-    has_request_since: impl FnOnce(Mono) -> bool,
+    has_request_since: impl FnOnce(&Context, Mono) -> bool,
     lacks_backlog: bool,
     out: &mut dyn ShardOutbox,
 ) {
     let view = Arc::clone(&cx.view);
-    if cx.ownership.draining(cx.now.mono).is_some_and(|since| !has_request_since(since)) {
+    if cx.ownership.draining(cx.now.mono).is_some_and(|since| !has_request_since(cx, since)) {
         cx.ownership.on_drained();
     }
     cx.sync_drops(out);

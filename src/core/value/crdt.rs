@@ -19,6 +19,7 @@
 
 use super::join::merge_runs;
 use super::large;
+use super::large::size_of_value;
 use super::merge_rules::state;
 use super::partial_read::UnparsedElements;
 use crate::id::ActorId;
@@ -572,6 +573,11 @@ pub(crate) fn latest_run(value: &[u8], actor: ActorId) -> Option<(Version, Versi
     // Skip the run that was converted from a string: it has the string's version, but no mutation of its writer.
     let own = runs.filter(|(id, _)| id.actor == actor && *id != cleared);
     own.max_by_key(|(_, last)| *last).map(|(id, hlc)| (id, Version { hlc, actor }))
+}
+
+/// The size of a value without its runs. A removal adds a run if its process has not changed the value before.
+pub(crate) fn size_without_runs(value: &[u8]) -> u64 {
+    size_of_value(value).saturating_sub(encoded_head(value).map_or(0, |(_, runs)| size_of_val(runs) as u64))
 }
 
 /// The offset of the number of runs in a typed value.

@@ -79,6 +79,15 @@ pub enum Condition {
     IfVersion(Version),
 }
 
+impl Condition {
+    /// Makes a delete a *counted delete*, which replies with a `MutationResult::Number`: 1 if the key had a value,
+    /// else 0. It leaves a tombstone in both cases.
+    ///
+    /// No value has this version. So a node that cannot count exactly deletes nothing, and answers `Conflict`. The
+    /// caller then reads the key, and sends a plain delete.
+    pub const COUNTED: Self = Self::IfVersion(Version { hlc: Hlc(0), actor: ActorId(u64::MAX - 1) });
+}
+
 /// On the wire a mutation or query is a put with this condition. No value has this version. So a node that does not
 /// know mutations changes nothing, and answers `Conflict`.
 const MUTATION: Condition = Condition::IfVersion(Version { hlc: Hlc(0), actor: ActorId(u64::MAX) });

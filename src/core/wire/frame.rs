@@ -62,6 +62,8 @@ pub enum FrameType {
     Extend = 36,
     /// `PeerMessage::Lease`.
     Lease = 37,
+    /// `PeerMessage::Commit`, and the frame in it.
+    Commit = 38,
     /// The receiver does not know the message with this id.
     Unsupported = 63,
 }
@@ -69,7 +71,7 @@ pub enum FrameType {
 impl FrameType {
     #[inline]
     fn of(byte: u8) -> Option<Self> {
-        const ALL: [FrameType; 24] = [
+        const ALL: [FrameType; 25] = [
             FrameType::Request,
             FrameType::Reply,
             FrameType::Replicate,
@@ -93,6 +95,7 @@ impl FrameType {
             FrameType::Decided,
             FrameType::Extend,
             FrameType::Lease,
+            FrameType::Commit,
             FrameType::Unsupported,
         ];
         ALL.into_iter().find(|frame_type| *frame_type as u8 == byte)

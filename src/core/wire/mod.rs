@@ -23,6 +23,7 @@
 pub mod anti_entropy;
 pub mod batch;
 pub mod client;
+pub mod commit;
 pub mod consistency;
 pub mod control;
 pub mod frame;

@@ -32,7 +32,9 @@ impl<'a> PeerMessage<'a> {
                 }
                 Some(Ahead::Key { hash: KeyHash(decoder.uint().ok()?), writes: frame_type == FrameType::Replicate })
             }
-            FrameType::Forward => Some(Ahead::Key { hash: KeyHash(decoder.uint().ok()?), writes: true }),
+            FrameType::Forward | FrameType::Commit => {
+                Some(Ahead::Key { hash: KeyHash(decoder.uint().ok()?), writes: true })
+            }
             FrameType::ReadReply | FrameType::Replicated => Some(Ahead::Answer(id)),
             FrameType::ForwardReply
             | FrameType::Exchange

@@ -510,6 +510,13 @@ pub enum PeerMessage<'a> {
         /// The message.
         message: LeaseMessage<'a>,
     },
+    /// A message about an attempt to commit.
+    Commit {
+        /// The hash of its key.
+        hash: KeyHash,
+        /// An encoded `commit::CommitMessage`.
+        frame: &'a [u8],
+    },
     /// An anti-entropy message.
     Exchange {
         /// The id that the initiator chose for the comparison.
@@ -568,16 +575,16 @@ pub enum PeerMessage<'a> {
     },
 }
 
-fn encode_header(encoder: &mut Encoder<'_>, header: &Header, key: &KeyRef<'_>) {
+pub(super) fn encode_header(encoder: &mut Encoder<'_>, header: &Header, key: &KeyRef<'_>) {
     encoder.uint(header.layout.epoch).fixed(header.layout.hash).fixed(header.hlc.0).uint(u64::from(header.deadline_ms));
     encoder.uint(u64::from(key.namespace.0)).fixed(key.hash.0).bytes(key.key);
 }
 
-const HEADER_FIELDS: u32 = 7;
+pub(super) const HEADER_FIELDS: u32 = 7;
 /// The number of integer fields in a header before the key's hash.
 pub(super) const HASH_AFTER: u32 = 5;
 
-fn decode_header<'a>(decoder: &mut Decoder<'a>) -> Result<(Header, KeyRef<'a>), DecodeError> {
+pub(super) fn decode_header<'a>(decoder: &mut Decoder<'a>) -> Result<(Header, KeyRef<'a>), DecodeError> {
     let layout = LayoutName { epoch: decoder.uint()?, hash: decoder.uint()? };
     let header = Header { layout, hlc: Hlc(decoder.uint()?), deadline_ms: decoder.small()? };
     let key =
@@ -685,6 +692,7 @@ impl<'a> PeerMessage<'a> {
             }
             Self::Exchange { id, header, exchange } => anti_entropy::encode(out, *id, header, exchange),
             Self::Lease { scope, message } => message.encode(*scope, out),
+            Self::Commit { hash, frame } => _ = Encoder::start(out, FrameType::Commit, 0, 2).fixed(hash.0).bytes(frame),
             Self::Backlog(message) => message.encode(out),
             Self::Unsupported { id } => super::frame::encode_unsupported(out, *id),
         }
@@ -762,6 +770,7 @@ impl<'a> PeerMessage<'a> {
             }
             FrameType::Extend => Self::Extend { id, deadline: Wall(decoder.uint()?) },
             FrameType::Lease => LeaseMessage::decode(decoder).map(|(scope, message)| Self::Lease { scope, message })?,
+            FrameType::Commit => Self::Commit { hash: KeyHash(decoder.uint()?), frame: decoder.bytes()? },
             FrameType::Exchange => {
                 let (header, exchange) = anti_entropy::decode(id, decoder)?;
                 Self::Exchange { id, header, exchange }

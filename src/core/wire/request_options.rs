@@ -3,11 +3,12 @@
 //! Those of a write are one integer after the carried vote and before the trace context. The other options are bits
 //! beside the consistency.
 
+use super::commit::RequestId;
 use super::frame::{DecodeError, Decoder, Encoder};
 use crate::time::Wall;
 use crate::value::merge_rules::WriteClass;
 
-/// Bits below the deadline. The lowest is `derived`; the others are zero, and receivers ignore them.
+/// Bits below the deadline. The lowest is `derived`, and the next says that an id follows. The others are zero.
 const FLAG_BITS: u32 = 8;
 /// The bits of the other options, in the field of the consistency.
 const TAKES_HEADER: u64 = 1 << 24;
@@ -46,6 +47,8 @@ pub struct RequestOptions {
     /// The client runs in the process of the node that it asks. That node reads directly for it, adds its own vote to a
     /// conditional write that it forwards, and takes `PeerMessage::Decided`.
     pub embedded: bool,
+    /// The id of an edit that its sender may retry. Only a node sets it, for nodes that know the commit.
+    pub id: Option<RequestId>,
 }
 
 impl RequestOptions {
@@ -70,13 +73,14 @@ impl RequestOptions {
 
     /// Fields that it adds to a frame.
     pub(super) fn fields(self) -> u32 {
-        u32::from(self.deadline.is_some() || self.derived)
+        u32::from(self.deadline.is_some() || self.derived || self.id.is_some()) + u32::from(self.id.is_some())
     }
 
     pub(super) fn encode(self, encoder: &mut Encoder<'_>) {
         if self.fields() > 0 {
             let deadline = self.deadline.map_or(0, |deadline| deadline.0.clamp(1, u64::MAX >> FLAG_BITS));
-            encoder.fixed(deadline << FLAG_BITS | u64::from(self.derived));
+            encoder.fixed(deadline << FLAG_BITS | u64::from(self.id.is_some()) << 1 | u64::from(self.derived));
+            self.id.iter().for_each(|id| _ = encoder.bytes(&id.encode()));
         }
     }
 
@@ -85,6 +89,8 @@ impl RequestOptions {
     pub(super) fn decode(decoder: &mut Decoder<'_>) -> Result<Self, DecodeError> {
         let packed = decoder.fixed_if_next()?.unwrap_or(0);
         let deadline = Some(packed >> FLAG_BITS).filter(|deadline| *deadline > 0).map(Wall);
-        Ok(Self { deadline, derived: packed & 1 == 1, ..Self::default() })
+        let cut_off = DecodeError::Malformed("the id of a request is cut off");
+        let id = if packed & 2 == 0 { None } else { Some(RequestId::decode(decoder.bytes()?).ok_or(cut_off)?.0) };
+        Ok(Self { deadline, derived: packed & 1 == 1, id, ..Self::default() })
     }
 }

@@ -243,6 +243,7 @@ impl<'a> Draw<'a> {
             PeerMessage::ForwardReply(self.reply()),
             PeerMessage::Decided { id, epoch, version, answer: body },
             PeerMessage::Extend { id, deadline: crate::time::Wall(epoch) },
+            PeerMessage::Commit { hash, frame: body },
             lease(LeaseMessage::Request(LeaseRequest { sequence, basis: epoch, shards: 3, used: b"12345678" })),
             lease(LeaseMessage::Grant(LeaseGrant { sequence, term: Some(epoch), watermark: Hlc(id) })),
             lease(LeaseMessage::Grant(LeaseGrant { sequence, term: None, watermark: Hlc(0) })),
@@ -302,6 +303,7 @@ fn decode(frame: &[u8]) -> Result<(), DecodeError> {
         | FrameType::Backlog
         | FrameType::Region
         | FrameType::Decided
+        | FrameType::Commit
         | FrameType::Extend
         | FrameType::Lease
         | FrameType::Unsupported => PeerMessage::decode(frame_type, id, &mut decoder).map(|_| ()),
@@ -433,7 +435,9 @@ fn what_a_frame_is_about_is_known_before_it_is_decoded() {
             PeerMessage::Read { key, .. } | PeerMessage::Lock { key, .. } => {
                 Some(Ahead::Key { hash: key.hash, writes: false })
             }
-            PeerMessage::Forward { hash, .. } => Some(Ahead::Key { hash: *hash, writes: true }),
+            PeerMessage::Forward { hash, .. } | PeerMessage::Commit { hash, .. } => {
+                Some(Ahead::Key { hash: *hash, writes: true })
+            }
             PeerMessage::Replicated { id, .. } | PeerMessage::ReadReply { id, .. } => Some(Ahead::Answer(*id)),
             PeerMessage::ForwardReply(_)
             | PeerMessage::Decided { .. }

@@ -9,7 +9,7 @@ use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::ErrorKind;
+use meshwork_client::{Error, ErrorKind};
 use meshwork_core::transaction::{Access, Draft};
 use meshwork_core::value::{Kind, large::size_of_value};
 use meshwork_core::wire::ReadPurpose;
@@ -100,14 +100,39 @@ pub(crate) async fn del(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply,
         ctx.account.tick().await;
     }
     let keys: Vec<&Bytes> = distinct.into_iter().collect();
-    let there = count_existing(ctx, &keys, |key, is_there| ctx.record(key, is_there)).await?;
+    // Nothing is deleted if a key is too long.
+    keys.iter().try_for_each(|key| ctx.namespace.check_key(key)).map_err(|error| errors::from_mesh(&error))?;
+    let (mut there, mut uncounted, mut unknown) = (0, Vec::new(), None);
+    for keys in keys.chunks(BATCH_KEYS_MAX) {
+        for (key, result) in keys.iter().zip(ctx.delete_counted(keys).await) {
+            match result {
+                Ok(Some(is_there)) => there += usize::from(is_there),
+                // A plain delete needs no majority and no memory, and may be repeated.
+                result => {
+                    uncounted.push(*key);
+                    unknown = unknown.or(result.err().filter(Error::maybe_applied));
+                }
+            }
+        }
+        ctx.account.yield_if_due().await;
+    }
+    if !uncounted.is_empty() {
+        let counted = Box::pin(count_and_delete(ctx, &uncounted)).await;
+        there += unknown.map_or(counted, |error| Err(errors::from_mesh(&error)))?;
+    }
+    Ok(Reply::count(there))
+}
+
+/// Counts the keys that exist, and then deletes all. Two clients may count the same value.
+async fn count_and_delete(ctx: &Context<'_>, keys: &[&Bytes]) -> Result<usize, Reply> {
+    let there = count_existing(ctx, keys, |key, is_there| ctx.record(key, is_there)).await?;
     let ctx = &Context { no_ops: None, ..*ctx };
     // Delete absent keys too, because the read may have missed a value on another replica.
     for keys in keys.chunks(BATCH_KEYS_MAX) {
         ctx.write_many(&keys.iter().map(|key| (*key, None)).collect::<Vec<_>>()).await?;
         ctx.account.yield_if_due().await;
     }
-    Ok(Reply::count(there))
+    Ok(there)
 }
 
 /// The memory of an entry in addition to its key and value, in bytes. See `docs/design/benchmarks.md`.

@@ -45,6 +45,21 @@ impl Context<'_> {
         self.run_each(requests, record, write).await.into_iter().collect()
     }
 
+    /// Deletes distinct keys by counted deletes. Returns for each whether it had a value; `None`: nothing is deleted.
+    pub(crate) async fn delete_counted(&self, keys: &[&Bytes]) -> Vec<Result<Option<bool>, Error>> {
+        let requests = keys.iter().map(|key| (&key[..], Simple::CountedDelete));
+        let record = |at: usize, done: Done| {
+            self.record_done(keys[at], &done);
+            Ok(done.changed)
+        };
+        let delete = async |ctx: &Context<'_>, at: usize| {
+            let outcome = Some(ctx.namespace.delete_counted(keys[at]).await?).filter(|it| it.applied);
+            let (changed, acks) = outcome.map(|it| (it.current.is_some(), it.worth.acks)).unzip();
+            record(at, Done { reply: Reply::Nil, changed, acks })
+        };
+        self.run_each(requests, record, delete).await
+    }
+
     /// Records the effects of a simple request, as `write` does.
     #[inline]
     pub(crate) fn record_done(&self, key: &Bytes, done: &Done) {

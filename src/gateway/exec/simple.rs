@@ -28,6 +28,8 @@ pub(crate) enum Simple<'a> {
     Get(ReadPurpose),
     /// Replies `OK`, also if the key does not exist.
     Delete,
+    /// Replies whether the key had a value. Nil: nothing is deleted.
+    CountedDelete,
     /// Replies `OK`.
     Put {
         value: &'a [u8],
@@ -52,6 +54,7 @@ pub(crate) type ParseSimple = for<'a> fn(&'a [Bytes]) -> Option<Simple<'a>>;
 pub(crate) enum Conversion {
     Get,
     Write,
+    CountedDelete,
     WriteIfAbsent(fn(bool) -> Reply),
     Touch,
     Edit { to_reply: ToReply, no_ops: NoOpAnswers, is_query: bool },
@@ -114,6 +117,11 @@ fn convert(conversion: Conversion, result: &wire::Reply<'_>, chunk: &mut BytesMu
         }
         (Conversion::Get, Status::NotFound, _) => (Reply::Nil, None, None),
         (Conversion::Write, Status::Ok, _) => (Reply::OK, Some(true), acks),
+        (Conversion::CountedDelete, Status::Ok, ReplyBody::Value { value, .. }) => {
+            let had_value = MutationResult::decode(value)? == MutationResult::Number(1);
+            (Reply::Integer(had_value.into()), Some(had_value), acks)
+        }
+        (Conversion::CountedDelete, Status::Conflict, _) => (Reply::Nil, None, None),
         (Conversion::WriteIfAbsent(reply), Status::Ok, _) => (reply(true), Some(true), acks),
         (Conversion::WriteIfAbsent(reply), Status::Conflict, _) => (reply(false), Some(false), None),
         (Conversion::Touch, Status::Ok, _) => (Reply::Integer(1), Some(true), None),
@@ -150,6 +158,7 @@ impl Simple<'_> {
         let (op, conversion) = match self {
             Self::Get(_) => (Op::Get, Conversion::Get),
             Self::Delete => (Op::Delete { condition: Condition::Always }, Conversion::Write),
+            Self::CountedDelete => (Op::Delete { condition: Condition::COUNTED }, Conversion::CountedDelete),
             Self::Put { value, ttl } => (Op::Put { value, ttl, condition: Condition::Always }, Conversion::Write),
             Self::PutIfAbsent { value, ttl, reply } => {
                 (Op::Put { value, ttl, condition: Condition::IfAbsent }, Conversion::WriteIfAbsent(reply))

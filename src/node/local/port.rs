@@ -139,6 +139,7 @@ impl PortBatch for Batch<'_> {
             reads_pages: true,
             purpose,
             embedded: true,
+            id: None,
         };
         let consistency = Consistency::default();
         let request = Request { id, deadline_ms, sent: 0, consistency, namespace, key, op, vote: None, options };

@@ -402,9 +402,10 @@ impl Worker {
             | PeerMessage::Read { key, .. }
             | PeerMessage::Lock { key, .. }
             | PeerMessage::Pull { key, .. } => self.shard_of(key.hash),
-            PeerMessage::Forward { hash, .. } | PeerMessage::Unlock { hash, .. } | PeerMessage::Pulled { hash, .. } => {
-                self.shard_of(*hash)
-            }
+            PeerMessage::Forward { hash, .. }
+            | PeerMessage::Commit { hash, .. }
+            | PeerMessage::Unlock { hash, .. }
+            | PeerMessage::Pulled { hash, .. } => self.shard_of(*hash),
             PeerMessage::StreamRequest { partition, .. } => partition.0 % shards,
             // Replies arrive at the shard that sent the request: it dialled the link, or the link's `Hello` names it.
             PeerMessage::Replicated { .. }

@@ -466,6 +466,7 @@ fn awaited_bytes(message: &PeerMessage<'_>) -> Option<usize> {
             Some(entry.body.len())
         }
         PeerMessage::Forward { request, .. } => Some(request.op.payload_bytes()),
+        PeerMessage::Commit { frame, .. } => Some(frame.len()),
         PeerMessage::ReadReply { found: Found::Entry(entry), .. } => short(entry.body.len()),
         PeerMessage::ForwardReply(reply) => short(reply.payload_bytes()),
         PeerMessage::Decided { answer, .. } => short(answer.len()),

@@ -89,6 +89,7 @@ impl WatchedWrites {
         }
         let version = match reply.body {
             ReplyBody::Written { version } if reply.status == Status::Ok => Some(version),
+            ReplyBody::Value { version, .. } if writing.deletes => Some(version),
             _ => None,
         };
         if reply.status != Status::Ok && !reply.maybe_applied && reply.status != Status::Unknown {

@@ -127,7 +127,7 @@ impl AntiEntropy {
         // The stub may need the memory that was just freed.
         cx.ledger.post(Account::AntiEntropy, self.bytes());
         cx.reserve();
-        !cx.locks.contains(hash)
+        !cx.is_locked(hash)
             && cx.replica.may_have_forgotten(slot, &key, (version, is_lasting(listed)), watermark).is_none()
             && cx.replica.restore_stub(cx.now, slot, hash, &item)
     }

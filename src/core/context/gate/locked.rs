@@ -16,7 +16,7 @@ use crate::intent::{Classified, Intent};
 use crate::origin::{Origin, Sender};
 use crate::storage::{Lookup, PutOptions};
 use crate::transaction::LEASE_MAX;
-use crate::transaction::effect::{Effect, with_new_run};
+use crate::transaction::effect::with_new_run;
 use crate::transaction::step::Step;
 use crate::wire::peer::KeyRef;
 use bytes::BytesMut;
@@ -60,9 +60,7 @@ fn conduct(intent: &Intent<'_>, holder: TransactionId) -> Conduct {
             }
             Some(Step::Lock(_)) => Conduct::Dies,
             Some(Step::Write { id, .. }) if id == holder => Conduct::Passes,
-            Some(Step::Apply { base: None, times: None, effect: Effect::Put { .. } | Effect::Delete, .. }) => {
-                Conduct::Waits(Class::Plain)
-            }
+            Some(ref step) if step.is_plain_write() => Conduct::Waits(Class::Plain),
             Some(Step::Read { .. } | Step::Apply { .. } | Step::Write { .. }) => Conduct::Waits(Class::Edit),
             Some(Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_)) | None => {
                 Conduct::Passes
@@ -75,11 +73,12 @@ impl Context {
     /// Whether a request can be answered at once although its key may be locked, and resumes no other request.
     #[inline]
     pub(crate) fn passes_alone(&self, Classified { hash, intent, .. }: &Classified<'_>) -> bool {
-        self.locks.holder(*hash).is_none_or(|(holder, _)| {
-            matches!(intent, Intent::Step(_, Some(Step::Peek { .. } | Step::Try(_))))
-                || matches!(conduct(intent, holder), Conduct::Passes)
-                    && !self.waiters.has_waiters((*hash, Reason::Lock))
-        })
+        !self.intents.blocks(*hash)
+            && self.locks.holder(*hash).is_none_or(|(holder, _)| {
+                matches!(intent, Intent::Step(_, Some(Step::Peek { .. } | Step::Try(_))))
+                    || matches!(conduct(intent, holder), Conduct::Passes)
+                        && !self.waiters.has_waiters((*hash, Reason::Lock))
+            })
     }
 
     /// Decides on a request that this shard coordinates, if its key is locked.
@@ -101,7 +100,6 @@ impl Context {
     }
 
     /// Queues a frame at a locked key. Returns `false` if it has waited its longest time, or finds no memory.
-    #[cold]
     pub(crate) fn wait_at_lock(
         &mut self,
         hash: KeyHash,
@@ -109,13 +107,24 @@ impl Context {
         sender: Sender,
         encode: impl FnOnce(&mut BytesMut),
     ) -> bool {
+        self.wait_for_end(hash, (class, if class == Class::Plain { PLAIN_WAIT } else { EDIT_WAIT }), sender, encode)
+    }
+
+    /// As `wait_at_lock`, at a lock or an intent, and for at most `longest`.
+    #[cold]
+    pub(crate) fn wait_for_end(
+        &mut self,
+        hash: KeyHash,
+        (class, longest): (Class, Duration),
+        sender: Sender,
+        encode: impl FnOnce(&mut BytesMut),
+    ) -> bool {
         let (place, now) = ((hash, Reason::Lock), self.now.mono);
-        let longest = if class == Class::Plain { PLAIN_WAIT } else { EDIT_WAIT };
         let until = self.waiters.kept_limit(place).unwrap_or(now + longest);
         let has_time = until > now + TIMER_SLACK && !matches!(sender, Sender::Client(_, deadline) if deadline <= now);
         let until = if let Sender::Client(_, deadline) = sender { until.min(deadline) } else { until };
         let waits = has_time && self.wait(place, Waiter { class, ..Waiter::new(sender, Some(until), encode) });
-        if waits {
+        if waits && self.locks.contains(hash) {
             self.locks.report_end(hash);
         }
         waits

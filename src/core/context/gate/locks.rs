@@ -232,9 +232,7 @@ impl Locks {
         if self.due.is_none_or(|due| due > now) {
             return Vec::new();
         }
-        let mut ended: Vec<KeyHash> =
-            self.locks.iter().filter(|(_, lock)| lock.ends <= now).map(|(hash, _)| hash).collect();
-        ended.sort_unstable();
+        let ended = self.locks.hashes(|lock| lock.ends <= now);
         let lapsed = ended.into_iter().filter_map(|hash| self.remove(hash)).collect();
         self.due = self.locks.iter().map(|(_, lock)| lock.ends).min();
         lapsed

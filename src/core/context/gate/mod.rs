@@ -1,6 +1,7 @@
 //! The gate: decides which requests wait at a key, and queues them.
 //!
 //! - `locked`, `locks`, `lock_table`: a transaction has locked the key
+//! - `intents`: the outcome of an edit is open
 //! - `cold`: its value is on the disk
 //! - `queue`: holds all that waits, also the writes that wait for a pull (`context::pulls`)
 //!
@@ -8,7 +9,8 @@
 //! without a lock in a shard without a tier costs two checks.
 
 mod cold;
-mod lock_table;
+pub(crate) mod intents;
+pub(crate) mod lock_table;
 mod locked;
 pub(crate) mod locks;
 pub(crate) mod queue;

@@ -65,7 +65,7 @@ impl Waiter {
     }
 
     fn is_of_link(&self, link: u64) -> bool {
-        matches!(self.sender, Sender::Client(Origin::Caller(caller), _) if caller.link == link)
+        matches!(self.sender, Sender::Client(origin, _) if origin.is_of_link(link))
     }
 }
 

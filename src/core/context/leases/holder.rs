@@ -102,11 +102,30 @@ pub(crate) struct Leases {
     watermark: Hlc,
     /// No lease lasts beyond this time.
     held_until: Mono,
+    /// For each slot of key hashes, the time before which no read that confirms a key may begin. Empty at first.
+    doubts: Vec<Mono>,
     due: Option<Mono>,
     bytes: u64,
 }
 
+/// How long a holder confirms no entry of a key, after an attempt has passed it by.
+pub(crate) const DOUBT_FOR: Duration = Duration::from_millis(250);
+/// Another key in the slot of such a key takes quorum reads for that time, too.
+const DOUBT_SLOTS: usize = 512;
+
 impl Leases {
+    /// See `Context::doubt`.
+    pub(super) fn doubt(&mut self, hash: KeyHash, now: Mono) {
+        self.doubts.resize(DOUBT_SLOTS, Mono(0));
+        self.doubts[hash.slot_among(DOUBT_SLOTS)] = now + DOUBT_FOR;
+    }
+
+    /// Whether a read that began at `started` must not confirm a key.
+    #[inline]
+    pub(crate) fn is_in_doubt(&self, hash: KeyHash, started: Mono) -> bool {
+        self.doubts.get(hash.slot_among(DOUBT_SLOTS)).is_some_and(|until| started < *until)
+    }
+
     pub(crate) fn new(config: &ShardConfig) -> Self {
         Self {
             shards: config.shards.max(1),

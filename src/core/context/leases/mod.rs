@@ -12,11 +12,11 @@ mod grantor;
 mod holder;
 
 pub(crate) use grantor::{HeldVote, HolderVote, Promises, TermEnd};
-pub(crate) use holder::Leases;
+pub(crate) use holder::{DOUBT_FOR, Leases};
 
 use super::Context;
 use super::ledger::Account;
-use crate::id::{KeyHash, PartitionId};
+use crate::id::{KeyHash, NamespaceId, PartitionId};
 use crate::namespace::Reads;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
@@ -154,6 +154,17 @@ impl Context {
         if self.make_room_for(Promises::BYTES_EACH) {
             self.promises.hold_vote(vote);
             self.post_lease_memory();
+        }
+    }
+
+    /// Another node may acknowledge an entry of this key that this copy lacks, and has no intent for. No lease serves
+    /// the key until a read has confirmed it again, and no read confirms it for `DOUBT_FOR`.
+    #[cold]
+    pub(crate) fn doubt(&mut self, namespace: NamespaceId, hash: KeyHash) {
+        if let Some(slot) = self.replica.rules(namespace).filter(|rules| rules.has_leased_reads).map(|rules| rules.slot)
+        {
+            self.leases.doubt(hash, self.now.mono);
+            self.replica.clear_mark(slot, hash);
         }
     }
 

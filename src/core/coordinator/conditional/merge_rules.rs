@@ -1,13 +1,12 @@
 //! Runs a conditional put or a touch as a mutation, in a namespace with the merge rules (`value::merge_rules`).
 
+use super::evaluation::{Change, Evaluation};
 use crate::context::Context;
-use crate::coordinator::Coordinator;
-use crate::coordinator::admission::on_begun;
-use crate::coordinator::mutation::{MutationInput, apply_mutation};
-use crate::coordinator::request::{ConditionalOp, ConditionalWrite, RequestKey, Task};
-use crate::coordinator::write::{Expiry, NewWrite};
-use crate::outbox::ShardOutbox;
-use crate::replica::Stamp;
+use crate::coordinator::mutation::MutationInput;
+use crate::coordinator::mutation::evaluate_mutation;
+use crate::coordinator::request::Refused;
+use crate::coordinator::request::{ConditionalOp, ConditionalWrite, RequestKey};
+use crate::coordinator::write::Expiry;
 use crate::value::crdt::counted;
 use crate::value::merge_rules::string::{self, KeyWrite};
 use crate::value::merge_rules::{ElementWrite, MergeTime, WriteClass};
@@ -51,23 +50,14 @@ pub(super) fn mutation_for(
     Some(KeyWrite { kind, creates: live.is_none(), text, expires_at, sets_expiry, time }.encode())
 }
 
-impl Coordinator {
-    /// Applies the result of `mutation_for`. The caller gets the reply of a write.
-    pub(super) fn write_as_mutation(
-        &mut self,
-        cx: &mut Context,
-        task: Task,
-        input: MutationInput<'_>,
-        out: &mut dyn ShardOutbox,
-    ) {
-        match apply_mutation(cx, task.subject.slot, &task.subject.key_ref(), task.subject.copies, input) {
-            Ok((_, _, mutated)) => {
-                let mutated = mutated.expect("a delta always makes a value");
-                let (stamp, patch) = (Stamp::Mutated(mutated.at.hlc), mutated.patch.as_deref());
-                let new = NewWrite { stamp, patch, ..NewWrite::plain(Some(&mutated.value), mutated.expiry) };
-                self.write_decided(cx, task, Ok(new), out);
-            }
-            Err(refused) => on_begun(cx, task.origin, Err(refused), out),
-        }
-    }
+/// Applies the result of `mutation_for`. The caller gets the reply of a write.
+pub(super) fn evaluate_as_mutation(
+    cx: &mut Context,
+    subject: &RequestKey,
+    input: MutationInput<'_>,
+) -> Result<Evaluation, Refused> {
+    let Evaluation::Change(change) = evaluate_mutation(cx, subject, input)? else {
+        unreachable!("a delta always makes a value")
+    };
+    Ok(Evaluation::Change(Change { answer: None, is_edit: false, ..change }))
 }

@@ -157,7 +157,7 @@ impl SendQueue {
 
     /// A client's link has closed. Its writes still run, without a reply.
     pub(in crate::coordinator) fn on_caller_lost(&mut self, link: u64) {
-        let is_lost = |write: &&mut QueuedWrite| matches!(write.origin, Origin::Caller(caller) if caller.link == link);
+        let is_lost = |write: &&mut QueuedWrite| write.origin.is_of_link(link);
         self.writes.values_mut().filter(is_lost).for_each(|write| write.origin = Origin::Nobody);
     }
 }

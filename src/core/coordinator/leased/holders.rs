@@ -3,6 +3,7 @@
 //! A request that waits keeps its timers. It goes on with the holder's vote, or when the promise has ended. A holder
 //! that is silent at the request's soft timeout loses its lease.
 
+use crate::commit::Commit;
 use crate::context::Context;
 use crate::context::leases::{HolderVote, Promises, TermEnd};
 use crate::coordinator::Coordinator;
@@ -99,7 +100,12 @@ pub(in crate::coordinator) fn delays_decision(
     conditional: &ConditionalWrite,
     votes: &ReadQuorum,
 ) -> bool {
-    if promises.is_idle() || conditional.change.is_query() || conditional.met_lock || conditional.left_to.is_some() {
+    if promises.is_idle()
+        || conditional.change.is_query()
+        || conditional.is_refresh()
+        || conditional.met_lock
+        || conditional.left_to.is_some()
+    {
         return false;
     }
     let owners = if has_leased_reads { votes.targets.owning_members() } else { &[] };
@@ -178,6 +184,7 @@ impl Coordinator {
 
     /// A promise has ended or expired: continues the requests that may have waited for it.
     pub(crate) fn on_promises_ended(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
+        self.with_commit(cx, out, Commit::on_promises_ended);
         for id in self.requests.ids() {
             match self.requests.get_mut(id) {
                 Some(Operation::SmallWrite(_)) => self.advance_small_write(cx, id, out),

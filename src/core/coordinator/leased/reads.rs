@@ -80,7 +80,7 @@ impl Coordinator {
     fn leased(&self, cx: &Context, &Classified { request, hash, .. }: &Classified<'_>) -> Option<Leased> {
         let cover = cx.leases.cover(hash.partition(cx.config.partitions), cx.now.mono, || cx.now.wall)?;
         let (rules, spec, epoch) = self.own_quorum_spec(cx, request.namespace, hash, request.consistency)?;
-        let is_free = !cx.locks.contains(hash) && !cx.waits_for_load(hash);
+        let is_free = !cx.is_locked(hash) && !cx.waits_for_load(hash);
         let mark = cover.mark.filter(|_| may_use_lease(rules, request.consistency) && is_free)?;
         let quorum_info = QuorumInfo { acks: spec.read, epoch, degraded: spec.degraded, ..QuorumInfo::default() };
         Some(Leased { slot: rules.slot, mark, scope: cover.scope, quorum_info })
@@ -141,6 +141,14 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Whether a lease shows that the local entry is current.
+    pub(in crate::coordinator) fn is_confirmed(&self, cx: &mut Context, classified: &Classified<'_>) -> bool {
+        cx.leases.is_held(cx.now.mono) && {
+            let (leased, wall) = (self.leased(cx, classified), cx.replica.served_until(cx.now));
+            leased.is_some_and(|leased| leased.entry(cx, classified, wall).is_some())
+        }
+    }
+
     fn base_of_edit(
         &self,
         cx: &mut Context,
@@ -196,6 +204,7 @@ pub(in crate::coordinator) fn confirm(
     let Some(mark) = cover.map(|cover| cover.mark) else { return };
     let is_quorum = |rules: &NamespaceRules| rules.has_leased_reads && agreeing >= rules.r.min(copies).into();
     if cx.now.mono.since(started) < CONFIRMS_WITHIN
+        && !cx.leases.is_in_doubt(hash, started)
         && cx.replica.rules(namespace).is_some_and(is_quorum)
         && matches!(cx.replica.peek(slot, hash, &subject.key), Lookup::Found(held) if covers(held.version, version))
     {

@@ -162,7 +162,7 @@ impl Coordinator {
         key: &[u8],
         prefetched: Prefetched<'_>,
     ) -> Option<(Entry<'a>, bool)> {
-        if !votes_on(cx, read, hash) || cx.locks.contains(hash) || cx.waits_for_load(hash) {
+        if !votes_on(cx, read, hash) || cx.is_locked(hash) || cx.waits_for_load(hash) {
             return None;
         }
         let (mut mark, mut scope) = (None, None);

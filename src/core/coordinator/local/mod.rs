@@ -44,7 +44,7 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) -> Alone {
         let Classified { request, hash, ref intent } = *classified;
-        let is_free = |cx: &Context| cx.runs_without_load(classified) && !cx.locks.contains(hash);
+        let is_free = |cx: &Context| cx.runs_without_load(classified) && !cx.is_locked(hash);
         let is_answered = match intent {
             Intent::Read | Intent::Query(_)
                 if cx.leases.is_held(cx.now.mono) && self.read_leased(cx, origin, classified, out).is_some() =>
@@ -52,7 +52,7 @@ impl Coordinator {
                 true
             }
             // A hit needs no second lookup: a cold value is no hit.
-            Intent::Read if request.deadline_ms > 0 && !cx.waits_for_load(hash) && !cx.locks.contains(hash) => {
+            Intent::Read if request.deadline_ms > 0 && !cx.waits_for_load(hash) && !cx.is_locked(hash) => {
                 let hit = self.hit_alone(cx, request.namespace, hash, request.key, request.consistency);
                 hit.map(|(entry, quorum_info)| deliver_entry(origin, &entry, quorum_info, out)).is_some()
             }

@@ -148,7 +148,7 @@ fn mutate_alone(
     let done = match cx.replica.mutate_in_place(cx.now, slot, key, &mutation, advance) {
         Some((version, answer)) => (version, answer.encode_reused()),
         None => {
-            let input = MutationInput { bytes, new_ttl: ttl, found: None, known: Version::ZERO, proof };
+            let input = MutationInput { bytes, new_ttl: ttl, found: None, known: Version::ZERO, proof, draft: None };
             let (answer, found, new) = apply_mutation(cx, slot, key, 1, input).ok()?;
             let version = match new {
                 Some(Mutated { value, expiry, at, .. }) => {

@@ -103,8 +103,8 @@ impl Coordinator {
         votes.has_carried_vote = vote.is_some();
         let locks = conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
         // A lock covers the owners of both active layouts, which only a careful read asks.
-        let careful =
-            conditional.is_some() && self.must_be_careful(cx, route) || locks && cx.view.other_layout.is_some();
+        let careful = conditional.as_ref().is_some_and(|it| !it.is_refresh()) && self.must_be_careful(cx, route)
+            || locks && cx.view.other_layout.is_some();
         conditional.iter_mut().for_each(|conditional| conditional.careful = careful);
         let state = if owners.contains(me) {
             cx.state_of(subject.namespace, subject.partition)
@@ -221,6 +221,9 @@ impl Coordinator {
 
     fn end_read(&mut self, cx: &mut Context, id: OperationId, last: ReadStep<'_>, out: &mut dyn ShardOutbox) {
         let Some(Operation::Read(read)) = self.requests.take(cx, id) else { return };
+        if read.conditional.as_ref().is_some_and(ConditionalWrite::is_refresh) {
+            return self.on_refreshed(cx, &read, last, out);
+        }
         let Task { origin, ref subject, .. } = read.task;
         match last {
             ReadStep::Wait | ReadStep::Answered(None) => {}
@@ -232,7 +235,7 @@ impl Coordinator {
                 if let Some(yielding) = read.conditional.as_ref().filter(may_yield)
                     && cx.now.mono < read.task.deadline
                 {
-                    return self.begin_again(cx, &read.task, yielding, yielding.left_to, out);
+                    return self.begin_again(cx, &read.task, yielding, yielding.left_to.as_deref().copied(), out);
                 }
                 if !read.conditional.as_ref().is_some_and(|it| reject_locked(cx, origin, subject, it, out)) {
                     let status = Status::Unavailable { need: read.votes.need(), have };
@@ -291,9 +294,9 @@ impl Coordinator {
             return entry.iter().for_each(|entry| self.repair(cx, subject, &votes, entry, out));
         };
         if is_overtaken(cx, subject, &conditional.change) {
-            return self.begin_again(cx, &task, &conditional, conditional.left_to, out);
+            return self.begin_again(cx, &task, &conditional, conditional.left_to.as_deref().copied(), out);
         }
-        if let Some(decider) = conditional.left_to {
+        if let Some(&decider) = conditional.left_to.as_deref() {
             return self.leave_to_holder(cx, &task, &conditional, decider, out);
         }
         if has_old_votes {
@@ -328,8 +331,10 @@ impl Coordinator {
     /// The deadline of a read has come. It ends with the votes that it has.
     pub(super) fn time_out_read(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
         let Some(Operation::Read(read)) = self.requests.get_mut(id) else { return };
-        let status = read.give_up_waiting(cx);
+        let (status, is_refresh) =
+            (read.give_up_waiting(cx), read.conditional.as_ref().is_some_and(ConditionalWrite::is_refresh));
         match read.advance(cx, id, out) {
+            ReadStep::Wait if is_refresh => self.end_read(cx, id, ReadStep::Fail { have: 1 }, out),
             // No time is left to fetch the value. A value that exists but did not arrive is an error, not a miss.
             ReadStep::Wait => self.fail(cx, id, status, None, false, out),
             next => self.continue_read(cx, id, next, out),
@@ -339,7 +344,12 @@ impl Coordinator {
 
 /// Whether a member or the local copy has a cold value that is newer than `found`.
 #[inline]
-fn lacks_cold_value(cx: &Context, subject: &RequestKey, votes: &ReadQuorum, found: Option<&Entry<'_>>) -> bool {
+pub(super) fn lacks_cold_value(
+    cx: &Context,
+    subject: &RequestKey,
+    votes: &ReadQuorum,
+    found: Option<&Entry<'_>>,
+) -> bool {
     let own = cx.replica.stub(subject.slot, &subject.key_ref()).map(|(entry, _)| entry.version);
     votes.newest_cold().into_iter().chain(own).any(|cold| found.is_none_or(|found| wins(cold, found.version)))
 }

@@ -113,7 +113,7 @@ impl Read {
     fn on_refusal(&mut self, from: NodeId, refusal: Refusal) {
         self.votes.loss = self.votes.loss.max(Loss::of(refusal));
         match (&mut self.conditional, refusal) {
-            (Some(conditional), Refusal::Undecided) => conditional.left_to = Some(from),
+            (Some(conditional), Refusal::Undecided) => conditional.left_to = Some(from.into()),
             (Some(conditional), Refusal::Locked) => conditional.met_lock = true,
             _ => {}
         }

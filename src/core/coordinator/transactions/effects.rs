@@ -109,6 +109,7 @@ impl Coordinator {
                     patch: patch.as_deref(),
                     answer: None,
                     is_edit: false,
+                    is_committed: false,
                 };
                 self.write_decided(cx, task, Ok(new), out);
                 if let Lookup::Found(held) = cx.replica.peek(slot, key.hash, key.key) {

@@ -12,9 +12,10 @@ use crate::context::{Context, Source};
 use crate::coordinator::Coordinator;
 use crate::coordinator::admission::{check_key, no_layout, not_loaded, on_begun, refuse_not_loaded, rules_of};
 use crate::coordinator::conditional::ReadResult;
+use crate::coordinator::conditional::evaluation::{Answer, Change, Evaluation};
 use crate::coordinator::derived::{ReadProof, advance_in};
 use crate::coordinator::large::drafts::run_try;
-use crate::coordinator::mutation::{MutationInput, check_owner, is_refill};
+use crate::coordinator::mutation::{MutationInput, check_owner, evaluate_mutation, is_refill};
 use crate::coordinator::reply::{count_lookup, deliver};
 use crate::coordinator::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
 use crate::coordinator::write::{Expiry, NewWrite};
@@ -27,7 +28,7 @@ use crate::prediction::ReadKind;
 use crate::replica::{Advance, Stamp};
 use crate::storage::{LocalCopy, Lookup, NamespaceSlot, RECORD_SHARE, is_flushed};
 use crate::transaction::effect::Effect;
-use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rules, Step, Urgency};
+use crate::transaction::step::{KeyState, LockRequest, Reservation, Revision, Rules, ScriptTimes, Step, Urgency};
 use crate::transaction::{LEASE, LEASE_MAX, LIST_TICKS};
 use crate::value::crdt::latest_run;
 use crate::value::join::wins;
@@ -152,7 +153,7 @@ impl Coordinator {
                 peek(cx, task.origin, &task.subject.key_ref(), wants_value, out);
                 return Ok(());
             }
-            Step::Apply { base: None, times: None, effect: effect @ (Effect::Put { .. } | Effect::Delete), .. } => {
+            Step::Apply { effect, .. } if step.is_plain_write() => {
                 let (value, expiry) = plain_write(effect, None);
                 return self.start_write(cx, route, task, NewWrite::plain(value, expiry), out);
             }
@@ -189,6 +190,9 @@ impl Coordinator {
         };
         let conditional = ConditionalWrite::new(ConditionalOp::Step { step: bytes.into(), lock }, Condition::Always);
         let Some((id, lease)) = lock else {
+            if task.subject.commits {
+                return self.join_turn(cx, task, (conditional, false), out);
+            }
             return self.start_read(cx, route, task, (read, vote), Some(conditional), out);
         };
         if !cx.make_room_for(LOCK_BYTES + task.subject.key.len() as u64) {
@@ -209,10 +213,10 @@ impl Coordinator {
         task: Task,
         conditional: &ConditionalWrite,
         step: &[u8],
-        ReadResult { found, known, quorum_info, is_divergent, .. }: ReadResult<'_>,
+        result @ ReadResult { found, known, quorum_info, is_divergent, .. }: ReadResult<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        let Some(step) = Step::decode(step) else { unreachable!("`start_step` has decoded it") };
+        let (bytes, Some(step)) = (step, Step::decode(step)) else { unreachable!("`start_step` has decoded it") };
         let (origin, subject) = (task.origin, &task.subject);
         let answered = quorum_info.acks - quorum_info.fallbacks;
         let is_overdue = matches!(step, Step::Write { urgency: Urgency::Overdue | Urgency::LastChance, .. });
@@ -239,20 +243,12 @@ impl Coordinator {
         };
         let rules = cx.replica.rules(subject.namespace).expect("a request has a known namespace");
         let proof = ReadProof::new(&cx.view, rules, subject, quorum_info, conditional.careful);
-        let state = empty_state(cx, subject.namespace);
-        let revision = revision_of(current, state.now);
         let times = match step {
-            Step::Read { times, .. } | Step::Apply { times, .. } | Step::Lock(LockRequest { times, .. }) => times,
+            Step::Read { times, .. } | Step::Lock(LockRequest { times, .. }) => times,
             _ => None,
         };
-        let state = KeyState {
-            may_be_evicted: may_be_evicted(cx, subject.slot, &subject.key_ref(), revision, known),
-            script_time: self.writers_times.later_than(state.now, subject.hash, times),
-            ..state
-        };
-        let is_conflict =
-            state.script_time.is_some() || matches!(step, Step::Apply { base: Some(base), .. } if base != revision);
-        if !is_conflict {
+        let (state, revision) = self.key_state(cx, subject, (current, known), times);
+        if state.script_time.is_none() {
             self.writers_times.record(state.now, subject.hash, times);
         }
         match step {
@@ -261,29 +257,10 @@ impl Coordinator {
                 let state = with_entry(state, current, Some(known)).encode();
                 self.reply_after_holders(cx, task, current, reply_with(Status::Ok, &state, quorum_info), out);
             }
-            Step::Apply { .. } if is_conflict => {
-                let state = with_entry(state, current, None).encode();
-                self.reply_after_holders(cx, task, current, reply_with(Status::Conflict, &state, quorum_info), out);
-            }
-            Step::Apply { floor, effect: Effect::Delta(bytes), .. } => {
-                cx.replica.raise_clock(floor, cx.now);
-                let known = if revision.is_live { known.max(Version { hlc: floor, ..known }) } else { known };
-                let input = MutationInput { bytes, new_ttl: Ttl::Never, found: current, known, proof };
-                self.run_mutation(cx, task, input, quorum_info, out);
-            }
-            Step::Apply { base, floor, effect, .. } => {
-                let (value, expiry) = plain_write(effect, current);
-                let stamp = if revision.is_live && base.is_some() && floor == Hlc::default() {
-                    Stamp::After(known, proof.advance_of_replacement())
-                } else {
-                    Stamp::Newest
-                };
-                self.write_decided(
-                    cx,
-                    task,
-                    Ok(NewWrite { value, expiry, stamp, patch: None, answer: None, is_edit: false }),
-                    out,
-                );
+            Step::Apply { .. } => {
+                let result = ReadResult { found: current, known, ..result };
+                let evaluation = self.evaluate_apply(cx, subject, (bytes, conditional.careful), result);
+                self.carry_out(cx, task, conditional, (evaluation, result), out);
             }
             Step::Lock(request) => match reserve_version(cx, subject, &request, current, known, proof) {
                 Ok(reservation) => {
@@ -317,6 +294,54 @@ impl Coordinator {
                 unreachable!("these steps read no quorum")
             }
         }
+    }
+
+    /// The state of a key for a reply, without its entry. `times` are those of the asking script.
+    fn key_state<'a>(
+        &self,
+        cx: &mut Context,
+        subject: &RequestKey,
+        (current, known): (Option<&Entry<'_>>, Version),
+        times: Option<ScriptTimes>,
+    ) -> (KeyState<'a>, Revision) {
+        let state = empty_state(cx, subject.namespace);
+        let revision = revision_of(current, state.now);
+        let may_be_evicted = may_be_evicted(cx, subject.slot, &subject.key_ref(), revision, known);
+        let script_time = self.writers_times.later_than(state.now, subject.hash, times);
+        (KeyState { may_be_evicted, script_time, ..state }, revision)
+    }
+
+    /// As `evaluate`, for an encoded `Step::Apply`. The entry of `result` includes the local copy.
+    pub(in crate::coordinator) fn evaluate_apply(
+        &mut self,
+        cx: &mut Context,
+        subject: &RequestKey,
+        (step, is_careful): (&[u8], bool),
+        ReadResult { found: current, known, quorum_info, .. }: ReadResult<'_>,
+    ) -> Result<Evaluation, Refused> {
+        let Some(Step::Apply { base, floor, times, effect }) = Step::decode(step) else {
+            unreachable!("no other step is an edit")
+        };
+        let known = current.map_or(known, |entry| known.max(entry.version));
+        cx.replica.raise_clock(known.hlc, cx.now);
+        let (state, revision) = self.key_state(cx, subject, (current, known), times);
+        if state.script_time.is_some() || base.is_some_and(|base| base != revision) {
+            let state = with_entry(state, current, None).encode();
+            return Ok(Evaluation::Unchanged(Answer::value(Status::Conflict, Version::ZERO, state.into())));
+        }
+        self.writers_times.record(state.now, subject.hash, times);
+        let rules = cx.replica.rules(subject.namespace).expect("a request has a known namespace");
+        let proof = ReadProof::new(&cx.view, rules, subject, quorum_info, is_careful);
+        if let Effect::Delta(bytes) = effect {
+            cx.replica.raise_clock(floor, cx.now);
+            let known = if revision.is_live { known.max(Version { hlc: floor, ..known }) } else { known };
+            let input = MutationInput { bytes, new_ttl: Ttl::Never, found: current, known, proof, draft: None };
+            return evaluate_mutation(cx, subject, input);
+        }
+        let (value, expiry) = plain_write(effect, current);
+        let is_derived = revision.is_live && base.is_some() && floor == Hlc::default();
+        let stamp = if is_derived { Stamp::After(known, proof.advance_of_replacement()) } else { Stamp::Newest };
+        Ok(Evaluation::Change(Change::replacement(value, expiry, stamp)))
     }
 }
 

@@ -33,6 +33,14 @@ impl Entries {
         Mark(mark)
     }
 
+    /// Removes the mark from the entry under a key hash.
+    pub(in crate::storage) fn clear_mark(&mut self, slot: NamespaceSlot, hash: KeyHash) {
+        if let Some(handle) = self.find_by_hash(slot, hash) {
+            let record = self.log.record_mut(handle);
+            Header::read(record).set_mark(record, None);
+        }
+    }
+
     /// Marks the entry of a key, if there is one. A record that replaces it inherits the mark.
     pub(in crate::storage) fn set_mark(&mut self, slot: NamespaceSlot, hash: KeyHash, key: &[u8], mark: Mark) {
         if let Some(handle) = self.find_valid(slot, hash.0, key) {

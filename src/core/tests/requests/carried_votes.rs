@@ -15,7 +15,7 @@ use crate::{
 };
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-pub(super) fn number(answer: &CallResult) -> i64 {
+pub(crate) fn number(answer: &CallResult) -> i64 {
     match answered(answer) {
         Edited::Number(number) => number,
         other => panic!("{other:?}"),
@@ -50,7 +50,7 @@ fn count_reads(rig: &mut Rig) -> Rc<Cell<u32>> {
 
 /// A settled mesh, and the owners of `call`'s key.
 pub(super) fn settled(call: &Call) -> (Rig, [usize; 3]) {
-    let mut rig = Rig::three();
+    let mut rig = Rig::three().without_commit();
     rig.run_for(Duration::from_secs(6));
     let owners = rig.owners(call).try_into().expect("three copies");
     (rig, owners)

@@ -107,7 +107,7 @@ fn one_wins_while_the_first_owner_stops() {
 
 #[test]
 fn a_forwarded_write_is_answered_although_its_node_announces_a_stop_in_between() {
-    let mut rig = spread(3, 1);
+    let mut rig = spread(3, 1).without_commit();
     rig.run_for(SETTLED);
     let owners = rig.owners(&Call::get(KEY));
     rig.set_fate(|_, _, message| match message {
@@ -126,7 +126,7 @@ fn a_forwarded_write_is_answered_although_its_node_announces_a_stop_in_between()
 #[test]
 fn a_drained_node_proves_only_of_recent_writes_that_they_did_not_run() {
     for (age, may_have_run) in [(MILLI * 10, false), (WRITE_TIMEOUT, true)] {
-        let mut rig = spread(3, 1);
+        let mut rig = spread(3, 1).without_commit();
         rig.run_for(SETTLED);
         let owners = rig.owners(&Call::get(KEY));
         rig.set_fate(|_, _, _| Fate::Drop);
@@ -140,7 +140,7 @@ fn a_drained_node_proves_only_of_recent_writes_that_they_did_not_run() {
 
 #[test]
 fn the_next_owner_decides_soon_after_the_first_one_fell_silent() {
-    let mut rig = spread(4, 1);
+    let mut rig = spread(4, 1).without_commit();
     rig.run_for(SETTLED);
     let owners = rig.owners(&Call::get(KEY));
     let outside = (0..4).find(|node| !owners.contains(node)).unwrap();
@@ -158,7 +158,7 @@ fn the_next_owner_decides_soon_after_the_first_one_fell_silent() {
 
 /// A settled mesh of three in which the first owner of the key has the lowest id. Returns the key and its owners.
 fn ordered() -> (Rig, String, Vec<usize>) {
-    let mut rig = Rig::three();
+    let mut rig = Rig::three().without_commit();
     rig.run_for(SETTLED);
     let key = (0..100).map(|number| format!("k{number}")).find(|key| rig.owners(&Call::get(key))[0] == A).unwrap();
     let owners = rig.owners(&Call::get(&key));
@@ -286,7 +286,7 @@ fn one_wins_while_nodes_change_to_another_layout_one_by_one() {
 
 #[test]
 fn a_conditional_write_is_not_stamped_above_a_newer_one_that_it_did_not_see() {
-    let mut rig = Rig::three();
+    let mut rig = Rig::three().without_commit();
     let owners = rig.owners(&Call::get(KEY));
     let before = rig.call(owners[0], &Call::put(KEY, "before")).version;
     rig.run_for(SETTLED);

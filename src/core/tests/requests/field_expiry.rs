@@ -176,7 +176,7 @@ fn the_next_mutation_frees_expired_fields() {
     (0..50).for_each(|number| assert_written(&rig.call(A, &set(&format!("field {number}"), Some(end)).w(3))));
     rig.run_for(SECOND * 2);
     assert!(copy_at(&mut rig, C).value_bytes > 10 * small);
-    assert_written(&rig.call(B, &set("a", None).w(3)));
+    assert_written(&rig.call(A, &set("a", None).w(3)));
     assert_eq!(copy_at(&mut rig, C).value_bytes, small);
 }
 

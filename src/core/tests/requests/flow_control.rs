@@ -181,7 +181,7 @@ fn a_forwarded_value_outlasts_extensions_that_are_held_up() {
 /// Holds the messages that `holds` selects for 700 ms during a small conditional write. Returns its status.
 fn held_up_edit(latency_ms: u32, is_forwarded: bool, holds: fn(&PeerMessage<'_>) -> bool) -> Status {
     let latency = (latency_ms * MILLI, latency_ms * MILLI);
-    let mut rig = Rig::new(RigConfig { nodes: 6, latency, ..RigConfig::default() });
+    let mut rig = Rig::new(RigConfig { nodes: 6, latency, ..RigConfig::default() }).without_commit();
     rig.run_for(Duration::from_secs(6));
     rig.bandwidth = Some(1 << 30);
     rig.set_fate(move |_, _, message| if holds(message) { Fate::Hold } else { Fate::Deliver });

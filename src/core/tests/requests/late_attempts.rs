@@ -72,7 +72,7 @@ fn a_write_is_not_stamped_again_after_its_deadline() {
 
 #[test]
 fn a_conditional_write_whose_read_ends_after_the_deadline_changes_nothing() {
-    let mut rig = settled(3);
+    let mut rig = settled(3).without_commit();
     let first = rig.owners(&get())[0];
     let written = rig.call(first, &put("value")).version;
     rig.set_fate(|_, _, message| if matches!(message, PeerMessage::Read { .. }) { Fate::Hold } else { Fate::Deliver });

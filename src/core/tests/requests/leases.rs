@@ -396,7 +396,7 @@ fn a_failed_condition_waits_until_the_holder_has_the_write_that_it_shows() {
 
 #[test]
 fn a_leased_decider_edits_without_a_read() {
-    let mut rig = written();
+    let mut rig = written().without_commit();
     let increment = add("visits", 1).within(SPACE);
     let first = rig.owners(&increment)[0];
     repeat(&mut rig, &[first], &increment, 300);

@@ -1,7 +1,7 @@
 //! Tests of client requests: quorums, forwarding, conditional writes and mutations.
 
 mod breakers;
-pub(super) mod carried_votes;
+pub(crate) mod carried_votes;
 mod concurrent;
 mod conditional_writes;
 mod derived_writes;

@@ -40,7 +40,7 @@ fn no_conditional_write_waits_for_an_owner_that_is_passed_over() {
 
 #[test]
 fn a_slow_owner_leaves_a_decision_that_it_has_begun_to_the_next_one() {
-    let mut rig = settled();
+    let mut rig = settled().without_commit();
     let [slow, next, _] = rig.owners(&claim("v"))[..] else { panic!("three owners") };
     rig.set_fate(move |_, to, _| if to == slow { Fate::Hold } else { Fate::Deliver });
     let first = rig.ask(slow, &claim("slow"));

@@ -6,6 +6,7 @@ use crate::id::NamespaceId;
 use crate::ring::LayoutName;
 use crate::wire::carried_vote::{self, CarriedVote};
 use crate::wire::client::{Condition, Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status, Ttl};
+use crate::wire::commit::RequestId;
 use crate::wire::frame::{DecodeError, Encoder, FrameType};
 use crate::wire::request_options::RequestOptions;
 use bytes::BytesMut;
@@ -28,6 +29,7 @@ const TTL: u8 = 1;
 const DEADLINE: u8 = 2;
 const CARRIES_VOTE: u8 = 4;
 const DERIVED: u8 = 8;
+const HAS_ID: u8 = 16;
 
 // The bodies of a reply.
 const EMPTY: u8 = 0;
@@ -65,7 +67,8 @@ impl BatchWriter {
         let flags = u8::from(ttl != Ttl::Default) * TTL
             + u8::from(options.deadline.is_some()) * DEADLINE
             + u8::from(vote.is_some()) * CARRIES_VOTE
-            + u8::from(options.derived) * DERIVED;
+            + u8::from(options.derived) * DERIVED
+            + u8::from(options.id.is_some()) * HAS_ID;
         let fields = Fields::<REQUEST_BYTES>::new(REQUEST).word(id).word(request.sent);
         let fields = fields.put(request.namespace.0.to_le_bytes()).put(request.deadline_ms.to_le_bytes());
         let fields = fields.put(low_half(request.consistency.pack() | options.read_bits())).put([code, flags]);
@@ -76,6 +79,7 @@ impl BatchWriter {
         }
         options.deadline.iter().for_each(|deadline| items.extend_from_slice(&deadline.0.to_le_bytes()));
         vote.iter().for_each(|vote| items.extend_from_slice(vote.0));
+        options.id.iter().for_each(|id| items.extend_from_slice(&id.encode()));
         if let Op::Vote { layout, .. } = request.op {
             items.extend_from_slice(&layout.epoch.to_le_bytes());
             items.extend_from_slice(&layout.hash.to_le_bytes());
@@ -126,6 +130,7 @@ pub(super) fn request<'a>(rest: &mut Unread<'a>) -> Option<Request<'a>> {
         0 => None,
         _ => Some(CarriedVote(rest.bytes(carried_vote::BYTES)?.try_into().ok()?)),
     };
+    let request_id = if flags & HAS_ID == 0 { None } else { Some(RequestId::decode(rest.bytes(RequestId::BYTES)?)?.0) };
     let layout = if code >= VOTE { Some(LayoutName { epoch: rest.word()?, hash: rest.word()? }) } else { None };
     let (key, payload) = (rest.bytes(key_length.into())?, rest.bytes(payload_length.into())?);
     let op = match code {
@@ -137,7 +142,8 @@ pub(super) fn request<'a>(rest: &mut Unread<'a>) -> Option<Request<'a>> {
         VOTE | DIGEST => Op::Vote { layout: layout?, digest: code == DIGEST },
         _ => return None,
     };
-    let options = RequestOptions { deadline, derived: flags & DERIVED != 0, ..RequestOptions::default() };
+    let options =
+        RequestOptions { deadline, derived: flags & DERIVED != 0, id: request_id, ..RequestOptions::default() };
     let (options, consistency) = (options.with_read_bits(quorums), Consistency::unpack(quorums)?);
     Some(Request { id, deadline_ms, sent, consistency, namespace, key, op, vote, options })
 }

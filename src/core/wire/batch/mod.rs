@@ -158,6 +158,7 @@ impl BatchWriter {
                 fields.length(answer).append_to(&mut self.items);
                 self.items.extend_from_slice(answer);
             }
+            PeerMessage::Commit { frame, .. } if frame.len() <= VALUE_BYTES_MAX => self.push_frame(message),
             PeerMessage::ReadReply { found, .. } if found.value().len() <= VALUE_BYTES_MAX => self.push_frame(message),
             PeerMessage::ForwardReply(reply) if reply.payload_bytes() <= VALUE_BYTES_MAX => {
                 if !self.push_reply(reply) {

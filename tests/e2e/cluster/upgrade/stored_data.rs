@@ -45,7 +45,11 @@ fn assert_opens(version: &str, settings: &[&str], replies: &[(impl AsRef<str>, i
         format!("upgrade status -o json --seeds {address} --ca pki/ca.pem --cert pki/node.pem --key pki/node.key");
     let status = alone(home.path(), &Vec::from_iter(status.split(' '))).done().json();
     let off = Vec::from_iter(status["off"].as_array().expect("a list").iter().map(|it| it["name"].as_str()));
-    assert_eq!(off, [Some("revocations"), Some("volatile-links")], "only those after 0.1.4 wait for `finalize`");
+    assert_eq!(
+        off,
+        [Some("commit"), Some("revocations"), Some("volatile-links")],
+        "only those after 0.1.4 wait for `finalize`"
+    );
 }
 
 #[test]

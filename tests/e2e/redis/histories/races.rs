@@ -38,25 +38,12 @@ const ALWAYS: &[NodeFault] = &NodeFault::ALL;
 /// The anomalies that a workload may have, and the faults under which it may. "Open bugs" in
 /// docs/reference/what-can-go-wrong.md describes them.
 const OPEN_BUGS: &[(Workload, Anomaly, &[NodeFault])] = &[
-    (Workload::Token, Anomaly::TwoDelWinners, ALWAYS),
-    (Workload::Token, Anomaly::WrongDelCount, ALWAYS),
-    (Workload::Renewal, Anomaly::WrongDelCount, ALWAYS),
     (Workload::Mset, Anomaly::TornMset, ALWAYS),
     (Workload::Transfer, Anomaly::TornTransaction, ALWAYS),
     (Workload::Register, Anomaly::StaleRead, &[Crash, Pause]),
     (Workload::Mset, Anomaly::StaleRead, &[Crash, Pause]),
-    (Workload::Lock, Anomaly::TwoWinners, &[Pause]),
-    (Workload::Lock, Anomaly::WrongReply, &[Pause]),
-    (Workload::Swap, Anomaly::TwoWinners, &[Crash]),
-    (Workload::Ticket, Anomaly::TwoWinners, &[Pause]),
-    (Workload::Ticket, Anomaly::StaleRead, &[Pause]),
     (Workload::Member, Anomaly::TwoWinners, &[Pause]),
     (Workload::Member, Anomaly::WrongReply, &[Crash, Pause]),
-    (Workload::Counter, Anomaly::RepeatedNumber, &[Pause]),
-    (Workload::Counter, Anomaly::StaleRead, &[Pause]),
-    (Workload::Queue, Anomaly::DoublePop, &[Pause]),
-    (Workload::Queue, Anomaly::StaleRead, &[Pause]),
-    (Workload::Queue, Anomaly::WrongReply, &[Pause]),
     (Workload::Skew, Anomaly::StaleRead, &[Pause]),
     (Workload::Skew, Anomaly::WrongReply, &[Crash, Pause]),
 ];

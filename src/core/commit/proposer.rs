@@ -1,0 +1,312 @@
+//! The proposer's side of an attempt: it places the first intent, sends the `Prepare`, and counts the votes.
+//!
+//! Invariants:
+//! - It commits alone only before any other node has its promise.
+//! - It aborts alone only if no recovery can commit: the owners that have not voted no are no quorum, or a recovery
+//!   needs its promise and lacks it.
+
+use super::recovery::{AFTER_OBJECTION, WITHOUT_VOTES};
+use super::{Commit, Outcome, framed, send_to_all, waits_for_holders};
+use crate::context::Context;
+use crate::context::gate::intents::WriteIntent;
+use crate::context::leases::{DOUBT_FOR, HolderVote};
+use crate::context::send_windows::WindowKind;
+use crate::context::voters::{PROPOSER, VoterSet, Voters};
+use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId};
+use crate::limits::{LEASE, METERED_BYTES_MIN, READ_TIMEOUT};
+use crate::origin::{OperationId, PeerShard};
+use crate::outbox::ShardOutbox;
+use crate::time::Mono;
+use crate::value::{Body, Entry, Hlc, OwnedEntry, Version};
+use crate::wire::commit::{AttemptId, CommitMessage, Objection, Prepare, Vote};
+use crate::wire::peer::{KeyRef, PeerMessage};
+
+/// The result of some commands on this node's copy. The key has no intent, and this shard no other attempt on it.
+pub(crate) struct Proposal<'a> {
+    pub(crate) key: KeyRef<'a>,
+    pub(crate) voters: Voters,
+    /// The voters that get the `Prepare`. With this node they are a quorum.
+    pub(crate) asked: VoterSet,
+    /// These four are as in `Prepare`.
+    pub(crate) quorum: u8,
+    pub(crate) base: Version,
+    pub(crate) known: Version,
+    pub(crate) has_read: bool,
+    pub(crate) effect: Option<OwnedEntry>,
+    /// The effect as a patch of the base.
+    pub(crate) patch: Option<&'a [u8]>,
+    pub(crate) records: Vec<u8>,
+}
+
+impl Proposal<'_> {
+    /// The memory of its intent, which the caller must free; zero if the attempt only checks its base.
+    pub(crate) fn bytes(&self) -> u64 {
+        match self.effect.as_ref().map(OwnedEntry::as_entry) {
+            None if self.records.is_empty() => 0,
+            effect => WriteIntent::bytes_for(self.key.key, effect.as_ref(), &self.records),
+        }
+    }
+}
+
+/// An attempt that collects its votes.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) id: AttemptId,
+    namespace: NamespaceId,
+    voters: Voters,
+    started: Mono,
+    has_intent: bool,
+    asked: VoterSet,
+    yes: VoterSet,
+    no: VoterSet,
+    /// The voters whose link has closed since the `Prepare`.
+    lost: VoterSet,
+    /// Those of `no` that would object to another attempt too, and the gravest reason.
+    unable: VoterSet,
+    objection: Objection,
+    repeated: Option<Box<[u8]>>,
+    has_laggard: bool,
+    /// A recovery may choose abort because of this node's promise.
+    pub(super) has_promised: bool,
+}
+
+impl Attempt {
+    fn pending(&self) -> VoterSet {
+        self.asked & !(self.yes | self.no)
+    }
+
+    /// When an attempt without an intent gives up.
+    pub(super) fn check_ends(&self) -> Option<Mono> {
+        (!self.has_intent).then(|| self.started + READ_TIMEOUT)
+    }
+
+    /// Its id in the send windows. The highest bit keeps it apart from the ids of requests.
+    fn flight(&self) -> OperationId {
+        OperationId(self.id.hlc.0 | 1 << 63)
+    }
+
+    /// The shards whose votes are pending.
+    fn awaited<'a>(&'a self, cx: &'a Context, hash: KeyHash) -> impl Iterator<Item = (u16, PeerShard)> {
+        let members = self.voters.nodes(self.pending()).filter_map(|node| cx.member_of(node));
+        members.map(move |member| (member, cx.shard_of(member, hash.partition(cx.config.partitions))))
+    }
+
+    /// Whether a long effect is still on its way to a voter.
+    pub(super) fn is_moving(&self, cx: &Context, hash: KeyHash) -> bool {
+        let is_moving =
+            |peer: PeerShard| self.lost & self.voters.bit(peer.node) == 0 && cx.windows.is_moving(self.flight(), peer);
+        cx.windows.is_busy() && self.awaited(cx, hash).any(|(_, peer)| is_moving(peer))
+    }
+
+    /// Counts a timeout for the breaker of each silent voter.
+    pub(super) fn count_silence(&self, cx: &mut Context, hash: KeyHash) {
+        for (member, _) in Vec::from_iter(self.awaited(cx, hash)) {
+            cx.peers.on_timeout(member, self.started, cx.now.mono);
+        }
+    }
+
+    /// A voter that has said no serves the key under no lease until a quorum read has confirmed it again. That read
+    /// meets this attempt only if it follows the last yes vote, so the no counts for half of the voter's doubt.
+    fn holder_vote(&self, voter: VoterSet, now: Mono) -> HolderVote {
+        let age = now.since(self.started);
+        if self.yes & voter != 0 || self.no & voter != 0 && age < DOUBT_FOR / 2 {
+            HolderVote::Given
+        } else if self.pending() & voter != 0 && age < LEASE {
+            HolderVote::PendingCopy
+        } else {
+            HolderVote::Missing
+        }
+    }
+
+    fn abort(self) -> Outcome {
+        let may_succeed = self.voters.is_quorum((self.asked | PROPOSER) & !self.unable);
+        let objection = if may_succeed { Objection::Conflict } else { self.objection };
+        self.repeated.map_or(Outcome::Aborted(objection), Outcome::Repeated)
+    }
+}
+
+impl Commit {
+    /// Begins an attempt. `next_ended` reports its outcome.
+    pub(crate) fn propose(&mut self, cx: &mut Context, proposal: Proposal<'_>, out: &mut dyn ShardOutbox) {
+        let bytes = proposal.bytes();
+        let Proposal { key, voters, asked, quorum, base, known, has_read, effect, patch, records } = proposal;
+        debug_assert!(asked & PROPOSER == 0 && voters.is_quorum(asked | PROPOSER) && !voters.is_quorum(PROPOSER));
+        debug_assert!(effect.as_ref().is_none_or(|effect| effect.version > base), "an effect replaces its base");
+        let (id, now, hash) = (cx.replica.stamp(cx.now, Hlc::default()), cx.now.mono, key.hash);
+        let entry = effect.as_ref().map(OwnedEntry::as_entry);
+        let sent = entry.map(|entry| patch.map_or(entry, |patch| Entry { body: Body::Value(patch), ..entry }));
+        let older = cx.routes.oldest().filter(|_| cx.view.other_layout.is_some());
+        let older_layout = older.map(|older| (older, older.epoch == cx.routes.epoch()));
+        let (header, is_patch, length) = (cx.header(now), patch.is_some(), sent.map_or(0, |entry| entry.body.len()));
+        let prepare = Prepare {
+            header,
+            key,
+            older_layout,
+            quorum,
+            base,
+            known,
+            has_read,
+            effect: sent,
+            is_patch,
+            records: &records,
+        };
+        let frame = framed(id, &CommitMessage::Prepare(prepare), 128 + key.key.len() + length + records.len());
+        let attempt = Attempt {
+            id,
+            namespace: key.namespace,
+            voters,
+            started: now,
+            has_intent: bytes > 0,
+            asked,
+            yes: PROPOSER,
+            no: 0,
+            lost: 0,
+            unable: 0,
+            objection: Objection::Conflict,
+            repeated: None,
+            has_laggard: false,
+            has_promised: false,
+        };
+
+        let mut has_holder = false;
+        for node in attempt.voters.nodes(asked) {
+            let member = cx.member_of(node).expect("only members are asked");
+            let to = cx.shard_of(member, hash.partition(cx.config.partitions));
+            cx.peers.on_ask(member, now);
+            out.send_copy(to, &PeerMessage::Commit { hash, frame: &frame });
+            if length >= METERED_BYTES_MIN {
+                cx.windows.on_sent((attempt.flight(), to), WindowKind::copy(length), length, false, now);
+            }
+            has_holder |= cx.promises.is_holder(now, member, 0) || cx.promises.is_holder(now, member, 1);
+        }
+        let needs_all = attempt.has_intent && has_holder || older.is_some();
+        out.end_copies(if needs_all { u8::MAX } else { attempt.voters.acks() - 1 });
+
+        self.wake_at(attempt.check_ends().unwrap_or(now + WITHOUT_VOTES));
+        if attempt.has_intent {
+            let intent = WriteIntent {
+                attempt: id,
+                namespace: key.namespace,
+                key: KeyBytes::from(key.key),
+                voters: attempt.voters.clone(),
+                base,
+                effect,
+                records: records.into(),
+                placed: now,
+                due: now + WITHOUT_VOTES,
+                rounds: 0,
+                is_blocking: true,
+            };
+            cx.place_intent(hash, intent, bytes);
+        }
+        self.attempts.insert(hash, attempt);
+    }
+
+    pub(super) fn on_vote(
+        &mut self,
+        cx: &mut Context,
+        from: PeerShard,
+        (hash, id): (KeyHash, AttemptId),
+        vote: Vote<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let (now, Some(member)) = (cx.now.mono, cx.member_of(from.node)) else { return };
+        let Some(attempt) = self.attempts.get_mut(hash).filter(|attempt| attempt.id == id) else {
+            return cx.peers.on_heard(member, now);
+        };
+        // The time of a long value is no sample of the peer's latency.
+        match cx.windows.is_busy() && cx.windows.on_answer(attempt.flight(), from, now) {
+            true => cx.peers.on_heard(member, now),
+            false => cx.peers.on_answer(member, attempt.started, now),
+        }
+        let voter = attempt.voters.bit(from.node) & attempt.pending();
+        match vote {
+            _ if voter == 0 => return,
+            Vote::Yes { is_behind } => {
+                (attempt.yes, attempt.has_laggard) = (attempt.yes | voter, attempt.has_laggard | is_behind)
+            }
+            Vote::No(Objection::Conflict) => attempt.no |= voter,
+            Vote::No(objection) => {
+                (attempt.no, attempt.unable) = (attempt.no | voter, attempt.unable | voter);
+                attempt.objection = attempt.objection.max(objection);
+            }
+            Vote::Repeated(record) => (attempt.no, attempt.repeated) = (attempt.no | voter, Some(record.into())),
+        }
+        // A rival attempt may wait for the same silent voter.
+        if matches!(vote, Vote::No(Objection::Conflict) | Vote::Repeated(_))
+            && let Some(intent) = cx.intents.get_mut(hash).filter(|intent| intent.attempt == id && intent.rounds == 0)
+        {
+            intent.due = intent.due.min(now + AFTER_OBJECTION);
+            self.wake_at(now + AFTER_OBJECTION);
+        }
+        self.advance(cx, hash, out);
+    }
+
+    /// Messages to `node` may be lost, so no recovery waits for a long effect to reach it.
+    pub(crate) fn on_link_lost(&mut self, node: NodeId) {
+        self.attempts.values_mut().for_each(|attempt| attempt.lost |= attempt.voters.bit(node));
+    }
+
+    /// Decides this shard's attempt on a key, if its votes allow that.
+    pub(super) fn advance(&mut self, cx: &mut Context, hash: KeyHash, out: &mut dyn ShardOutbox) {
+        let Some(attempt) = self.attempts.get(hash) else { return };
+        let (voters, now) = (&attempt.voters, cx.now.mono);
+        let (has_quorum, may_get_quorum) =
+            (voters.is_quorum(attempt.yes), voters.is_quorum(attempt.yes | attempt.pending()));
+        if !attempt.has_intent {
+            if has_quorum || !may_get_quorum {
+                self.end_attempt(cx, hash, Some(has_quorum), None);
+            }
+        } else if !may_get_quorum {
+            self.abort_alone(cx, hash, out);
+        } else if has_quorum
+            && !attempt.has_promised
+            && !waits_for_holders(cx, (attempt.namespace, hash), voters, |voter| attempt.holder_vote(voter, now))
+        {
+            self.end(cx, hash, Some(true));
+        }
+    }
+
+    /// Aborts this shard's attempt on a key, which no recovery can commit.
+    pub(super) fn abort_alone(&mut self, cx: &mut Context, hash: KeyHash, out: &mut dyn ShardOutbox) {
+        let attempt = self.attempts.get(hash).expect("the caller has found it");
+        let (id, with_intent) = ((hash, attempt.id), (attempt.yes | attempt.pending()) & !PROPOSER);
+        send_to_all(cx, attempt.voters.nodes(with_intent), id, &CommitMessage::Outcome { commits: false }, out);
+        // Only a voter with the intent can ask for the outcome.
+        if with_intent == 0 { self.end(cx, hash, Some(false)) } else { self.learn(cx, id, false) }
+    }
+
+    /// Ends the attempts without an intent whose votes are overdue. They have written nothing.
+    pub(super) fn time_out_checks(&mut self, cx: &mut Context) {
+        let now = cx.now.mono;
+        for hash in self.attempts.hashes(|attempt| attempt.check_ends().is_some_and(|end| end <= now)) {
+            self.attempts.get(hash).into_iter().for_each(|attempt| attempt.count_silence(cx, hash));
+            self.end_attempt(cx, hash, Some(false), None);
+        }
+    }
+
+    /// Reports the outcome of this shard's attempt on a key. Its intent has ended.
+    pub(super) fn end_attempt(
+        &mut self,
+        cx: &mut Context,
+        hash: KeyHash,
+        commits: Option<bool>,
+        intent: Option<WriteIntent>,
+    ) {
+        let attempt = self.attempts.remove(hash).expect("the caller has found it");
+        debug_assert_eq!(attempt.has_intent, intent.is_some());
+        if cx.windows.is_busy() {
+            cx.windows.on_ended(attempt.flight());
+        }
+        let outcome = match commits {
+            Some(true) => {
+                // A recovery does not report which voters are behind.
+                let has_laggard = attempt.has_laggard || !attempt.voters.is_quorum(attempt.yes);
+                Outcome::Committed { intent, acks: attempt.voters.acks(), has_laggard }
+            }
+            Some(false) => attempt.abort(),
+            None => Outcome::Unknown,
+        };
+        self.ended.push_back((hash, Some(outcome)));
+    }
+}

@@ -1,0 +1,242 @@
+//! The voter's side of an attempt: it checks a `Prepare` against its copy, and places the intent.
+//!
+//! Invariants:
+//! - A vote is final, also if its `Prepare` arrives twice.
+//! - A voter that says no serves the key under no read lease, until a quorum read has confirmed its copy.
+
+use super::recovery::first_due;
+use super::{Commit, send};
+use crate::context::Context;
+use crate::context::gate::intents::WriteIntent;
+use crate::context::voters::Voters;
+use crate::id::{KeyBytes, KeyHash};
+use crate::limits::MESSAGE_AGE_MAX;
+use crate::origin::PeerShard;
+use crate::outbox::ShardOutbox;
+use crate::replica::NamespaceRules;
+use crate::storage::{Full, Lookup, RECORD_SHARE};
+use crate::time::Mono;
+use crate::value::crdt::size_without_runs;
+use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
+use crate::wire::commit::{AttemptId, CommitMessage, Objection, Prepare, ReplyRecord, Vote};
+use crate::wire::peer::{KeyRef, ReplicaState};
+
+/// What a voter knows of a shard that proposes.
+#[derive(Debug, Default)]
+pub(super) struct Proposer {
+    /// When its last `Prepare` arrived.
+    pub(super) heard_at: Mono,
+    /// Its newest attempt that has got a no vote. Its attempts arrive in order, unless they are repeated or long.
+    refused: AttemptId,
+}
+
+impl Proposer {
+    /// Whether its messages would be too old by now.
+    pub(super) fn is_over(&self, now: Mono) -> bool {
+        self.heard_at + 2 * MESSAGE_AGE_MAX <= now
+    }
+}
+
+/// A yes vote that waits for the barrier of the read leases.
+#[derive(Debug)]
+pub(super) struct HeldVote {
+    to: PeerShard,
+    id: (KeyHash, AttemptId),
+    is_behind: bool,
+}
+
+/// Why this shard could not store an effect.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Unfit {
+    TooLarge,
+    Full(Full),
+}
+
+/// Checks that this shard can store an effect. After the commit it is too late to refuse it.
+pub(crate) fn check_fits(
+    cx: &mut Context,
+    rules: &NamespaceRules,
+    key: &KeyRef<'_>,
+    effect: &Entry<'_>,
+) -> Result<(), Unfit> {
+    let bytes = (key.key.len() + effect.without_deltas().body.len()) as u64;
+    if bytes > cx.config.memory / RECORD_SHARE {
+        return Err(Unfit::TooLarge);
+    }
+    let is_cached = |entry: &Entry<'_>| rules.evictable || rules.evicts() && entry.expires_at.is_some();
+    if effect.body == Body::Tombstone || is_cached(effect) && !effect.is_large() {
+        return Ok(());
+    }
+    // A full namespace accepts removals at every owner. Their runs take the reserve.
+    let size = |entry: &Entry<'_>| key.key.len() as u64 + size_without_runs(entry.value());
+    let held = cx.replica.held(rules.slot, key).filter(|held| is_cached(effect) || !is_cached(held));
+    match size(effect).saturating_sub(held.filter(|held| held.body != Body::Tombstone).as_ref().map_or(0, size)) {
+        0 => Ok(()),
+        growth => {
+            cx.replica.may_grow(rules.slot, key.hash, growth).map_err(Unfit::Full)?;
+            if is_cached(effect) {
+                Ok(())
+            } else {
+                cx.replica.room_to_grow(rules.slot, bytes, growth).map_err(Unfit::Full)
+            }
+        }
+    }
+}
+
+/// The voters of a `Prepare`; `None` unless this shard has the layouts that it names.
+fn voters_of(cx: &Context, from: PeerShard, rules: &NamespaceRules, prepare: &Prepare<'_>) -> Option<Voters> {
+    let ring = |name| cx.view.ring.iter().chain(&cx.view.other_layout).map(|it| &**it).find(|it| it.name() == name);
+    let newest = ring(prepare.header.layout)?;
+    let rings = match prepare.older_layout {
+        None => (newest, None),
+        Some((older, true)) => (ring(older)?, Some(newest)),
+        Some((older, false)) => (newest, Some(ring(older)?)),
+    };
+    Voters::of(from.node, rings, (prepare.key.hash.partition(cx.config.partitions), rules.n), prepare.quorum)
+}
+
+/// Checks that this copy has nothing, and has forgotten nothing, that the attempt has missed.
+fn check_base(cx: &Context, rules: &NamespaceRules, prepare: &Prepare<'_>) -> Result<(), Objection> {
+    let (&Prepare { key, base, known, has_read, .. }, slot) = (prepare, rules.slot);
+    let ghost = match cx.replica.peek(slot, key.hash, key.key) {
+        Lookup::Found(Entry { version, .. }) | Lookup::Cold(version) => {
+            return if version <= base { Ok(()) } else { Err(Objection::Conflict) };
+        }
+        Lookup::Absent | Lookup::Ghost(_) if cx.loss_at(key.namespace, key.hash).is_some() => {
+            return Err(Objection::Unready);
+        }
+        Lookup::Ghost(version) => version,
+        Lookup::Absent => Version::ZERO,
+    };
+    // The eviction watermark of a full cache rises all the time. Only a read finds out whether it hides this key.
+    let partition = key.hash.partition(cx.config.partitions);
+    let evicted = if has_read { Version::ZERO } else { cx.replica.watermarks(slot, partition).evicted };
+    let watermark = cx.ownership.tombstone_watermark(partition, key.namespace);
+    let is_refused =
+        |it: Entry<'_>| cx.replica.may_have_forgotten(slot, &key, (it.version, it.is_lasting()), watermark);
+    let is_stale = ghost.max(evicted).max(cx.replica.flushed(slot)) > known.max(base);
+    if is_stale || prepare.effect.and_then(is_refused).is_some() { Err(Objection::Conflict) } else { Ok(()) }
+}
+
+/// Whether this copy cannot store an effect without a pull or a load.
+fn is_behind(cx: &Context, rules: &NamespaceRules, prepare: &Prepare<'_>, effect: &Entry<'_>) -> bool {
+    match cx.replica.peek(rules.slot, prepare.key.hash, prepare.key.key) {
+        Lookup::Found(held) => held.version != prepare.base && (effect.is_large() || held.is_large()),
+        Lookup::Cold(_) => Kind::of_value(effect.value()).is_some(),
+        Lookup::Ghost(_) | Lookup::Absent => effect.is_large(),
+    }
+}
+
+impl Commit {
+    pub(super) fn on_prepare(
+        &mut self,
+        cx: &mut Context,
+        from: PeerShard,
+        attempt: AttemptId,
+        prepare: &Prepare<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let (KeyRef { namespace, hash, .. }, id) = (prepare.key, (prepare.key.hash, attempt));
+        if cx.intents.of(hash, attempt).is_some() {
+            return;
+        }
+        let proposer = self.proposers.entry(from).or_default();
+        proposer.heard_at = cx.now.mono;
+        let mut repeated = Vec::new();
+        let vote = if attempt <= proposer.refused {
+            Vote::No(Objection::Conflict)
+        } else if let Some(record) = ReplyRecord::all(prepare.records).find_map(|it| self.replies.find(it.id)) {
+            record.append_to(&mut repeated);
+            Vote::Repeated(&repeated)
+        } else {
+            self.try_intent(cx, from, attempt, prepare).map_or_else(Vote::No, |is_behind| Vote::Yes { is_behind })
+        };
+        let writes = prepare.effect.is_some() || !prepare.records.is_empty();
+        match vote {
+            _ if !writes => {}
+            Vote::Yes { is_behind } if cx.promises.has_barrier() => {
+                return self.held_votes.push(HeldVote { to: from, id, is_behind });
+            }
+            Vote::Yes { .. } => {}
+            Vote::No(_) | Vote::Repeated(_) => {
+                self.proposers.entry(from).and_modify(|proposer| proposer.refused = proposer.refused.max(attempt));
+                cx.doubt(namespace, hash);
+            }
+        }
+        send(from, id, &CommitMessage::Vote(vote), out);
+    }
+
+    /// Checks a `Prepare`, and places its intent if it has one. Returns whether this copy is behind.
+    fn try_intent(
+        &mut self,
+        cx: &mut Context,
+        from: PeerShard,
+        attempt: AttemptId,
+        prepare: &Prepare<'_>,
+    ) -> Result<bool, Objection> {
+        let (key, now) = (&prepare.key, cx.now.mono);
+        let rules = cx.admit_peer(&prepare.header, key).map_err(|_| Objection::OtherView)?;
+        let voters = voters_of(cx, from, &rules, prepare).ok_or(Objection::OtherView)?;
+        let me = voters.bit(cx.view.me);
+        match cx.state_under(&rules, key.hash.partition(cx.config.partitions)) {
+            _ if me == 0 => return Err(Objection::OtherView),
+            ReplicaState::Fallback => return Err(Objection::OtherView),
+            // No read relies on the other layout before its owners are ready.
+            ReplicaState::Syncing | ReplicaState::SloppyOnly if voters.readers() & me != 0 => {
+                return Err(Objection::Unready);
+            }
+            ReplicaState::Ready | ReplicaState::Syncing | ReplicaState::SloppyOnly => {}
+        }
+        let is_decided_elsewhere =
+            self.outcomes.is_forgotten(attempt) || self.outcomes.get(attempt, key.hash).is_some();
+        if is_decided_elsewhere || cx.intents.get(key.hash).is_some() || cx.locks.contains(key.hash) {
+            return Err(Objection::Conflict);
+        }
+        check_base(cx, &rules, prepare)?;
+        let effect = match &prepare.effect {
+            Some(patch) if prepare.is_patch => {
+                Some(cx.replica.patched(rules.slot, key, patch).ok_or(Objection::Conflict)?)
+            }
+            Some(effect) => Some(OwnedEntry::from(effect)),
+            None if prepare.records.is_empty() => {
+                cx.stats.replica_reads += 1;
+                cx.replica.sample_use(key.hash);
+                return Ok(false);
+            }
+            None => None,
+        };
+        let entry = effect.as_ref().map(OwnedEntry::as_entry);
+        let bytes = WriteIntent::bytes_for(key.key, entry.as_ref(), prepare.records);
+        match entry.as_ref().map_or(Ok(()), |entry| check_fits(cx, &rules, key, entry)) {
+            Err(Unfit::TooLarge) => return Err(Objection::TooLarge),
+            Ok(()) if cx.make_room_for(bytes) => {}
+            Ok(()) | Err(Unfit::Full(_)) => return Err(Objection::Full),
+        }
+        let is_behind = entry.is_some_and(|entry| is_behind(cx, &rules, prepare, &entry));
+        let intent = WriteIntent {
+            attempt,
+            namespace: key.namespace,
+            key: KeyBytes::from(key.key),
+            voters,
+            base: prepare.base,
+            effect,
+            records: prepare.records.into(),
+            placed: now,
+            due: first_due(now, me),
+            rounds: 0,
+            is_blocking: true,
+        };
+        self.wake_at(intent.due);
+        cx.place_intent(key.hash, intent, bytes);
+        Ok(is_behind)
+    }
+
+    /// Sends the votes that have waited for the barrier, if that is open.
+    pub(super) fn send_held_votes(&mut self, cx: &Context, out: &mut dyn ShardOutbox) {
+        if !cx.promises.has_barrier() {
+            for HeldVote { to, id, is_behind } in std::mem::take(&mut self.held_votes) {
+                send(to, id, &CommitMessage::Vote(Vote::Yes { is_behind }), out);
+            }
+        }
+    }
+}

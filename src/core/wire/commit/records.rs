@@ -1,0 +1,79 @@
+//! The ids of requests that may be retried, and the records of their replies.
+
+/// Names a request in all its attempts. A voter keeps the reply of a committed one, so it takes effect once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestId {
+    /// A random number of the shard that retries it.
+    pub sender: u64,
+    /// Its number there.
+    pub number: u64,
+    /// The sender's oldest open request has a number that is lower by this. It wants no reply for older ones.
+    pub open_before: u32,
+    /// An earlier attempt may still run.
+    pub is_retry: bool,
+}
+
+impl RequestId {
+    /// The bytes of its encoding.
+    pub const BYTES: usize = 21;
+
+    /// Whether both name the same request.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (self.sender, self.number) == (other.sender, other.number)
+    }
+
+    /// All requests of the sender below this number have ended.
+    pub fn ended_below(&self) -> u64 {
+        self.number.saturating_sub(self.open_before.into())
+    }
+
+    pub(in crate::wire) fn encode(&self) -> [u8; Self::BYTES] {
+        let mut bytes = [u8::from(self.is_retry); Self::BYTES];
+        bytes[..8].copy_from_slice(&self.sender.to_le_bytes());
+        bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
+        bytes[16..20].copy_from_slice(&self.open_before.to_le_bytes());
+        bytes
+    }
+
+    /// Reads an id from the start of `bytes`, and returns it with the rest.
+    pub(in crate::wire) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (sender, rest) = bytes.split_first_chunk()?;
+        let (number, rest) = rest.split_first_chunk()?;
+        let (open_before, rest) = rest.split_first_chunk()?;
+        let (is_retry, rest) = rest.split_first()?;
+        let (sender, number) = (u64::from_le_bytes(*sender), u64::from_le_bytes(*number));
+        Some((Self { sender, number, open_before: u32::from_le_bytes(*open_before), is_retry: *is_retry == 1 }, rest))
+    }
+}
+
+/// The reply of a request, which commits with its effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyRecord<'a> {
+    /// The request.
+    pub id: RequestId,
+    /// The frame of the reply; empty if it is not kept.
+    pub reply: &'a [u8],
+}
+
+impl<'a> ReplyRecord<'a> {
+    /// Appends it to a list.
+    ///
+    /// # Panics
+    /// The reply has 4 GiB, which no frame has.
+    pub fn append_to(&self, list: &mut Vec<u8>) {
+        list.extend_from_slice(&self.id.encode());
+        list.extend_from_slice(&u32::try_from(self.reply.len()).expect("a frame is shorter").to_le_bytes());
+        list.extend_from_slice(self.reply);
+    }
+
+    /// The records of a list, up to the first that is cut off.
+    pub fn all(mut list: &'a [u8]) -> impl Iterator<Item = Self> {
+        std::iter::from_fn(move || {
+            let (id, rest) = RequestId::decode(list)?;
+            let (length, rest) = rest.split_first_chunk()?;
+            let reply;
+            (reply, list) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            Some(Self { id, reply })
+        })
+    }
+}
