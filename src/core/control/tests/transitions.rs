@@ -204,7 +204,7 @@ fn the_only_copy_of_a_key_never_moves_to_a_removed_member() {
     let mut rig = ControlRig::new(34);
     let nodes = mesh(&mut rig, |_| {});
     let single = Namespace { n: 1, r: 1, w: 1, ..Namespace::new("single") };
-    assert_eq!(rig.ask(nodes[0], true, ClientControl::NamespaceCreate(Box::new(single))), ControlReply::Changed(true));
+    assert_eq!(rig.ask(nodes[0], true, ClientControl::NamespaceCreate(Box::new(single))), ControlReply::Created(true));
     let joiner = rig.start(rig.config(4));
     rig.set_moves(joiner, false);
     assert!(rig.run_until(seconds(60), |rig| rig.view(joiner).moving).is_some());
