@@ -1,5 +1,4 @@
-//! What a voter remembers of attempts that did not simply commit: its promises, and the outcomes of aborts and
-//! recoveries.
+//! A voter's records of aborted and recovered attempts: its promises, and the outcomes.
 //!
 //! Invariant: it forgets an attempt only by raising a watermark above it. Below that it gives no vote and no promise.
 //! So a proposer that has no record of its own attempt above the watermark has committed it.

@@ -86,7 +86,7 @@ impl Voters {
         self.nodes.iter().enumerate().filter(move |(at, _)| set >> at & 1 == 1).map(|(_, node)| *node)
     }
 
-    /// The voters that are members, and for whose member index `holds` is true.
+    /// The current members among the voters that `holds` selects. It gets a member index.
     pub(crate) fn members(&self, cx: &Context, holds: impl Fn(u16) -> bool) -> VoterSet {
         let is_in = |node: &NodeId| cx.member_of(*node).is_some_and(&holds);
         self.nodes.iter().rev().fold(0, |set, node| set << 1 | VoterSet::from(is_in(node)))

@@ -54,7 +54,7 @@ use std::time::Duration;
 const EDIT_BYTES: u64 = 1_280;
 /// Deadlines pass up to this much early, so that one pass over the turns serves many of them.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
-/// The deadline of an edit that has got `Unknown`, and whose attempt is still open.
+/// Marks an edit that has timed out while its attempt is open.
 const TIMED_OUT: Mono = Mono(u64::MAX);
 
 /// An edit that waits for its reply.
