@@ -103,6 +103,30 @@ fn leaves_one_trace(change: &MutationOp<'_>) -> bool {
     }
 }
 
+/// How a plain put that may have been applied is repeated, so that it takes effect once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repeat {
+    /// The key is unchanged, so no reader has seen the put.
+    Plain,
+    /// The key has the put's value, perhaps at too few owners. It is written again if its version is still the same.
+    IfUnchanged,
+    /// Another write has come since. It may have followed the put, and a repeat would undo it.
+    Never,
+}
+
+impl Repeat {
+    /// The rule for a put that `began` at this mesh time, after a read of its key has `found` this version.
+    pub fn after_read(began: Wall, found: Hlc, is_own_value: bool) -> Self {
+        if found.wall() + CLOCK_MARGIN < began {
+            Self::Plain
+        } else if is_own_value {
+            Self::IfUnchanged
+        } else {
+            Self::Never
+        }
+    }
+}
+
 /// Whether another attempt of `op` may succeed after a reply with this status, and is safe.
 pub fn may_retry(op: &Op<'_>, status: Status, maybe_applied: bool) -> bool {
     is_transient(status) && (!(maybe_applied || status == Status::Unknown) || is_repeatable(op))
@@ -158,6 +182,15 @@ mod tests {
         assert!(!may_restamp(deadline, now, Hlc::at(Wall(1_501))));
         assert!(!may_restamp(deadline, Wall(1_501), Hlc::at(now)));
         assert!(may_restamp(None, Wall(9_000), Hlc::at(Wall(9_000))));
+    }
+
+    #[test]
+    fn a_put_is_not_repeated_over_a_write_that_may_have_followed_it() {
+        let repeat = |found, is_own_value| Repeat::after_read(Wall(1_000), Hlc::at(Wall(found)), is_own_value);
+        assert_eq!([repeat(0, false), repeat(949, false), repeat(949, true)], [Repeat::Plain; 3]);
+        // The first attempt may have got its version from a slower clock, and a delete stays just above that.
+        assert_eq!([repeat(950, false), repeat(2_000, false)], [Repeat::Never; 2]);
+        assert_eq!(repeat(1_001, true), Repeat::IfUnchanged);
     }
 
     #[test]

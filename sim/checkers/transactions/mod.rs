@@ -11,13 +11,11 @@ mod serial;
 mod tests;
 
 use super::Invariant;
-use crate::time::{MS, Time};
+use crate::time::Time;
 use meshwork_core::value::Version;
 
 /// Transfers move multiples of this amount, and edits add 1. So a balance shows both sums.
 pub const TRANSFER_UNIT: i64 = 1 << 20;
-/// A plain request may pass a lock after this time: the shard's 40 ms, less its timer slack and the drift of clocks.
-const MAY_PASS_AFTER: Time = 35 * MS;
 
 /// The index of an operation in its round.
 pub type OperationId = usize;
@@ -132,11 +130,6 @@ impl Operation {
         Self { class, began, ended: Time::MAX, outcome, reads: Vec::new(), writes: Vec::new(), version: None }
     }
 
-    /// Whether this plain request lasted long enough to pass a lock (guarantees: "passed lock").
-    fn may_have_passed(&self) -> bool {
-        self.ended - self.began >= MAY_PASS_AFTER
-    }
-
     /// The ids that it saw in a key.
     fn ids_in(&self, key: usize) -> Option<&[OperationId]> {
         self.reads.iter().find_map(|(of, seen)| match seen {
@@ -210,8 +203,7 @@ impl Round {
             };
             let visible = reads.clone().filter(|(_, read)| shows(read, true)).map(|(_, read)| read.ended);
             let since = visible.fold(op.ended, Time::min);
-            let (late, _) =
-                reads.clone().find(|(_, read)| read.began > since && !read.may_have_passed() && shows(read, false))?;
+            let (late, _) = reads.clone().find(|(_, read)| read.began > since && shows(read, false))?;
             let (read, transaction) = (self.describe(late), self.describe(id));
             Some(format!("a read misses a transaction, visible since {} µs\n  {read}\n  {transaction}", since / 1_000))
         })

@@ -119,12 +119,12 @@ impl<'r> Graph<'r> {
         members.iter().try_for_each(|(id, op)| self.check_audit(*id, op))
     }
 
-    /// Whether a write outside the order may have replaced the value. Transactions may miss a plain write that passed a
-    /// lock. Without R + W > N they may miss any plain write (guarantees: "passed lock"; guarantees: "weak quorums").
+    /// Whether a write outside the order may have replaced the value. Without R + W > N, transactions may miss a plain
+    /// write (guarantees: "weak quorums").
     fn has_unordered_overwrite(&self, key: usize) -> bool {
         self.round.writers(key).any(|(id, _)| {
             let op = &self.round.operations[id];
-            let may_be_missed = op.may_have_passed() || !self.round.keys[key].quorums_overlap;
+            let may_be_missed = !self.round.keys[key].quorums_overlap;
             let is_unknown = matches!(op.outcome, Outcome::Unknown(_)) && !self.is_member[id];
             is_unknown || op.class == Class::PlainWrite && self.is_member[id] && may_be_missed
         })

@@ -2,6 +2,7 @@
 
 use super::known_faults::{Circumstances, KnownFault};
 use super::*;
+use crate::time::MS;
 
 const A: usize = 0;
 const B: usize = 1;
@@ -83,13 +84,13 @@ fn a_transfer_counts_once_and_an_audit_sees_both_sides() {
 }
 
 #[test]
-fn a_plain_reader_sees_half_only_after_a_long_wait_or_a_fault() {
+fn a_plain_reader_sees_half_only_after_a_fault() {
     let judge = |has_faults, ended| {
         let first = done(Class::PlainRead, [1, 2], &[(A, ids(&[0]))], &[]);
         let second = done(Class::PlainRead, [3, ended], &[(B, ids(&[]))], &[]);
         broken(KeyKind::Set, has_faults, &[add_to_both(), first, second], [ids(&[0]), ids(&[0])])
     };
-    assert_eq!((judge(false, 4), judge(false, 50), judge(true, 4)), (Some(Invariant::S30), None, None));
+    assert_eq!([judge(false, 4), judge(false, 50), judge(true, 4)], [Some(Invariant::S30), Some(Invariant::S30), None]);
 }
 
 #[test]

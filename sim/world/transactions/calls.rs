@@ -14,7 +14,7 @@ use meshwork_core::{
     id::NodeId,
     retry,
     transaction::{CallError, RETRY_WHEN_UNLOCKED, Response, step},
-    value::Version,
+    value::{Mutation, MutationOp, MutationResult, Version},
     wire::{
         Condition, Consistency, Op, Quorum, Reply, ReplyBody, Request, RequestOptions, Status, frame::Decoder, port,
     },
@@ -25,7 +25,7 @@ use std::time::Duration;
 const CLIENT: u16 = u16::MAX - 2;
 /// The timeout of an attempt, the retries of a call and their backoff, as in the client's default profile.
 const TIMEOUT_MS: u64 = 550;
-const RETRIES: u32 = 2;
+pub(super) const RETRIES: u32 = 2;
 const BACKOFF_MIN: Time = 5 * MS;
 const BACKOFF_MAX: Time = 200 * MS;
 /// The longest time that a call waits in its sender.
@@ -60,6 +60,15 @@ impl OpenCall {
 fn decode_reply(frame: &[u8]) -> Reply<'_> {
     let (_, id, mut decoder) = Decoder::start(frame).expect("nodes send whole replies");
     Reply::decode(id, &mut decoder).expect("nodes send whole replies")
+}
+
+/// Whether a removal has removed fewer members than it names. The client crate then distrusts the count of a retry.
+fn counts_fewer(payload: &Payload, result: &[u8]) -> bool {
+    let Payload::Mutation(mutation) = payload else { return false };
+    matches!(
+        (Mutation::decode(mutation).map(|it| it.change), MutationResult::decode(result)),
+        (Some(MutationOp::Remove(names)), Some(MutationResult::Names { changed, .. })) if changed < names.len() as u64
+    )
 }
 
 /// How an attempt failed.
@@ -125,7 +134,7 @@ impl Cluster<'_> {
         let live: Vec<NodeId> = owners.filter(|owner| owner.up || owner.node == view.me).map(|it| it.node).collect();
         let is_decided = match &call.payload {
             Payload::Step(bytes) => step::is_decided(bytes),
-            Payload::Write { condition, .. } => *condition != Condition::Always,
+            Payload::Write { condition, .. } | Payload::PutOnce(_, condition) => *condition != Condition::Always,
             payload => matches!(payload, Payload::Mutation(_) | Payload::Touch(_)),
         };
         let nearest = || live.iter().position(|owner| *owner == view.me).unwrap_or((id - FIRST) as usize);
@@ -163,7 +172,8 @@ impl Cluster<'_> {
             vote: None,
             options: RequestOptions {
                 deadline: (op != Op::Get).then_some(deadline),
-                derived: matches!(op, Op::Put { condition: Condition::IfVersion(_), .. }),
+                derived: matches!(op, Op::Put { condition: Condition::IfVersion(_), .. })
+                    && !matches!(call.payload, Payload::PutOnce(..)),
                 embedded,
                 ..RequestOptions::default()
             },
@@ -186,14 +196,21 @@ impl Cluster<'_> {
         if !matches!(reply.status, Status::Ok | Status::NotFound | Status::Conflict) {
             return self.on_failure(id, &Failure::Status(reply.status, reply.maybe_applied));
         }
+        if reply.worth.sloppy && self.transactions.calls.get(&id).is_some_and(|open| open.call.needs_quorum) {
+            return self.on_failure(id, &Failure::Status(Status::Unavailable { need: 0, have: 0 }, false));
+        }
         let (version, body) = match reply.body {
             ReplyBody::Value { version, value, .. } => (version, Bytes::copy_from_slice(value)),
             ReplyBody::Written { version } => (version, Bytes::new()),
             ReplyBody::Empty | ReplyBody::Text(_) => (Version::ZERO, Bytes::new()),
         };
         let Some(open) = self.transactions.calls.remove(&id) else { return };
+        if open.maybe_applied && counts_fewer(&open.call.payload, &body) {
+            let error = "an earlier attempt may have removed the members".to_owned();
+            return self.end_call(&open, Err(CallError { error, maybe_applied: true, is_unreachable: false }));
+        }
         // A write that finds no value has not met its condition.
-        let is_write = matches!(open.call.payload, Payload::Write { .. } | Payload::Touch(_));
+        let is_write = matches!(open.call.payload, Payload::Write { .. } | Payload::PutOnce(..) | Payload::Touch(_));
         let is_conflict = reply.status == Status::Conflict || is_write && reply.status == Status::NotFound;
         let response = Response { is_conflict, body, acks: reply.worth.acks };
         let is_step = matches!(open.call.payload, Payload::Step(_));
@@ -220,7 +237,9 @@ impl Cluster<'_> {
             Failure::Status(status, maybe_applied) => (status, maybe_applied || status == Status::Unknown),
         };
         let is_locked = status == Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED } && !maybe_applied;
-        let may_retry = is_locked || open.retries < RETRIES && retry::may_retry(&op, status, maybe_applied);
+        let is_spent = maybe_applied && matches!(open.call.payload, Payload::PutOnce(..));
+        let may_retry =
+            is_locked || open.retries < RETRIES && retry::may_retry(&op, status, maybe_applied) && !is_spent;
         let longest = (BACKOFF_MIN << if is_locked { open.attempts } else { open.retries }.min(6)).min(BACKOFF_MAX);
         let pause = below(draw(self.plan.seed, Purpose::Transactions, &[id]), longest);
         open.maybe_applied |= maybe_applied && op != Op::Get;

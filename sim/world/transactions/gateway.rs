@@ -3,13 +3,15 @@
 //! The gateway needs a runtime, so the simulator cannot run it. This file follows `src/gateway/exec` and the handlers
 //! in `src/gateway/commands`, and must change with them. The commit of a transaction is the shipped one.
 
-use super::host::{CallResult, Payload};
+use super::calls::RETRIES;
+use super::host::Payload;
 use super::programs::{Attempt, Ran, Run, TIME_MS, addition};
 use crate::checkers::linearizability::{NIL, OK, Outcome, array, integer};
 use crate::checkers::transactions::{KeyKind, Outcome as Failure};
 use crate::scenario::defaults::requests::{Action, Command, EXPIRE_MS, Form, Request};
 use bytes::Bytes;
 use meshwork_core::{
+    retry::Repeat,
     transaction::{Access, CallError, Host},
     value::{End, Kind, ListChange, Mutation, MutationOp, MutationResult, Query},
     wire::{Condition, Ttl},
@@ -19,6 +21,8 @@ use meshwork_core::{
 const RETRY_MS: u64 = 2_000;
 /// The longest backoff after a lost attempt.
 const BACKOFF_MAX_MS: u64 = 16;
+/// The reads of an `MGET` before it runs as a transaction.
+const READS_MAX: usize = 3;
 
 fn bulk(value: &[u8]) -> String {
     if value.is_empty() { NIL.to_owned() } else { String::from_utf8_lossy(value).into_owned() }
@@ -64,36 +68,40 @@ impl Run {
     /// Runs a request. `Run::keys` has the key of each of its commands.
     pub(super) async fn serve(mut self, request: Request) -> Outcome {
         let deadline = self.host.millis() + TIME_MS;
+        self.host.0.borrow_mut().needs_quorum = request.is_read();
         let replies = match request.form {
-            Form::Single => self.command(&request.commands[0].action, deadline).await.map(|reply| vec![reply]),
-            Form::Mget | Form::Mset => self.several_keys(&request.commands, deadline).await,
-            Form::Transaction => {
-                return match self.transact(async |attempt| attempt.exec(&request.commands).await, deadline).await {
-                    Ok(replies) => Outcome::Replies(replies),
-                    Err(Failure::Refused(error)) => Outcome::Refused(error),
-                    Err(Failure::Unknown(error)) => Outcome::Unknown(error),
-                    Err(Failure::Done) => unreachable!("it is no failure"),
-                };
-            }
+            Form::Single => self.command(&request.commands[0].action, deadline).await.map(|reply| Some(vec![reply])),
+            Form::Mget => self.read_at_one_moment(deadline).await,
+            Form::Mset | Form::Transaction => Ok(None),
         };
+        self.host.0.borrow_mut().needs_quorum = false;
         match replies {
-            Ok(replies) => Outcome::Replies(replies),
+            Ok(Some(replies)) => Outcome::Replies(replies),
+            Ok(None) => match self.transact(async |attempt| attempt.exec(&request.commands).await, deadline).await {
+                Ok(replies) => Outcome::Replies(replies),
+                Err(Failure::Refused(error)) => Outcome::Refused(error),
+                Err(Failure::Unknown(error)) => Outcome::Unknown(error),
+                Err(Failure::Done) => unreachable!("it is no failure"),
+            },
             Err(CallError { error, maybe_applied: true, .. }) => Outcome::Unknown(error),
             Err(CallError { error, .. }) => Outcome::Refused(error),
         }
     }
 
-    /// `MGET` and `MSET` send one plain request for each key at once, and return the first error.
-    async fn several_keys(&self, commands: &[Command], deadline: u64) -> Ran<Vec<String>> {
-        let payload = |command: &Command| match &command.action {
-            Action::Set(value) => put(value, Condition::Always),
-            _ => Payload::Get { from_all: false },
+    /// `MGET` reads all keys, and then again. `None`: a version has changed each time, so it needs a transaction.
+    async fn read_at_one_moment(&self, deadline: u64) -> Ran<Option<Vec<String>>> {
+        let read = async || -> Ran<Vec<_>> {
+            let gets = self.keys.iter().map(|key| (key, Payload::Get { from_all: false }));
+            let results = self.host.call_all(gets, deadline).await.into_iter();
+            results.map(|result| result.map(|(response, version)| (bulk(&response.body), version))).collect()
         };
-        let results = self.host.call_all(self.keys.iter().zip(commands.iter().map(payload)), deadline).await;
-        let reply = |(result, command): (CallResult, &Command)| {
-            result.map(|(response, _)| if command.action.is_read() { bulk(&response.body) } else { OK.to_owned() })
-        };
-        results.into_iter().zip(commands).map(reply).collect()
+        for _ in 0..READS_MAX {
+            let first = read().await?;
+            if read().await? == first {
+                return Ok(Some(first.into_iter().map(|(value, _)| value).collect()));
+            }
+        }
+        Ok(None)
     }
 
     async fn command(&mut self, action: &Action, deadline: u64) -> Ran<String> {
@@ -104,7 +112,7 @@ impl Run {
         }
         Ok(match action {
             Action::Get => bulk(&call(Payload::Get { from_all: false }).await?.body),
-            Action::Set(value) => call(put(value, Condition::Always)).await.map(|_| OK.to_owned())?,
+            Action::Set(value) => self.set_once(value, deadline).await.map(|()| OK.to_owned())?,
             Action::SetIfAbsent(value) => {
                 if call(put(value, Condition::IfAbsent)).await?.is_conflict { NIL } else { OK }.to_owned()
             }
@@ -114,18 +122,38 @@ impl Run {
                     action,
                     MutationResult::decode(&counted.body).expect("a node sent a malformed count"),
                 ),
-                uncounted => {
-                    let unknown = uncounted.err().filter(|error| error.maybe_applied);
-                    let deleted = async {
-                        let is_there = !call(Payload::Get { from_all: false }).await?.body.is_empty();
-                        call(delete(Condition::Always)).await.map(|_| integer(u8::from(is_there)))
-                    };
-                    let deleted = deleted.await;
-                    unknown.map_or(deleted, Err)?
+                Err(unknown) if unknown.maybe_applied => return Err(unknown),
+                Ok(_) | Err(_) => {
+                    let is_there = !call(Payload::Get { from_all: false }).await?.body.is_empty();
+                    call(delete(Condition::Always)).await.map(|_| integer(u8::from(is_there)))?
                 }
             },
             _ => self.read_modify_write(action, deadline).await?,
         })
+    }
+
+    /// A plain write, which is repeated only after a read of its key.
+    async fn set_once(&self, value: &str, deadline: u64) -> Ran {
+        let (key, began, mut condition, mut unknown) = (&self.keys[0], self.host.wall(), Condition::Always, None);
+        for _ in 0..=RETRIES {
+            let once = Payload::PutOnce(Bytes::copy_from_slice(value.as_bytes()), condition);
+            let error = match self.host.call(key, once, deadline).await {
+                Ok((response, _)) if !response.is_conflict => return Ok(()),
+                Err(error) if error.maybe_applied => error,
+                failed => return Err(unknown.or(failed.err()).expect("only a repeat has a condition")),
+            };
+            self.host.0.borrow_mut().takes_port = false;
+            let Ok((read, version)) = self.host.call(key, Payload::Get { from_all: false }, deadline).await else {
+                return Err(error);
+            };
+            condition = match Repeat::after_read(began, version.hlc, read.body == value) {
+                Repeat::Plain => Condition::Always,
+                Repeat::IfUnchanged => Condition::IfVersion(version),
+                Repeat::Never => return Err(error),
+            };
+            unknown = Some(error);
+        }
+        Err(unknown.expect("each attempt has failed"))
     }
 
     /// Reads the value, and writes on the condition that its version is unchanged. The port takes no such calls.

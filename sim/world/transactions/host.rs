@@ -25,6 +25,8 @@ pub(super) enum Payload {
         from_all: bool,
     },
     Put(Bytes),
+    /// A put that derives from no value, and is not repeated if it may have been applied.
+    PutOnce(Bytes, Condition),
     /// A put, or without a value a delete.
     Write {
         value: Option<Bytes>,
@@ -41,6 +43,7 @@ impl Payload {
             Self::Step(step) => Op::Transact { step },
             Self::Get { .. } => Op::Get,
             Self::Put(value) => Op::Put { value, ttl: Ttl::Never, condition: Condition::Always },
+            Self::PutOnce(value, condition) => Op::Put { value, ttl: Ttl::Default, condition: *condition },
             Self::Write { value: Some(value), ttl, condition } => Op::Put { value, ttl: *ttl, condition: *condition },
             Self::Write { value: None, condition, .. } => Op::Delete { condition: *condition },
             Self::Touch(ttl) => Op::Touch { ttl: *ttl },
@@ -60,11 +63,13 @@ pub(super) struct Call {
     pub(super) deadline: u64,
     /// See `Mailbox::takes_port`.
     pub(super) takes_port: bool,
+    /// See `Mailbox::needs_quorum`.
+    pub(super) needs_quorum: bool,
 }
 
 impl From<transaction::Call<NodeId>> for Call {
     fn from(transaction::Call { key, step, node, deadline }: transaction::Call<NodeId>) -> Self {
-        Self { key, payload: Payload::Step(step), node, deadline, takes_port: false }
+        Self { key, payload: Payload::Step(step), node, deadline, takes_port: false, needs_quorum: false }
     }
 }
 
@@ -86,6 +91,8 @@ pub(super) struct Mailbox {
     pub(super) sleeps: Option<u64>,
     /// The first attempt of each call goes to the sender's node at once, as those of the Redis port do.
     pub(super) takes_port: bool,
+    /// A sloppy reply counts as a failure, as it does for the read commands of the Redis port.
+    pub(super) needs_quorum: bool,
     /// The program's record. It is complete before each commit, because the sender may die there.
     pub(super) operation: Operation,
 }
@@ -99,7 +106,7 @@ impl SimHost {
         let mailbox = &mut *self.0.borrow_mut();
         mailbox.calls += 1;
         let takes_port = mailbox.takes_port && call.node.is_none();
-        mailbox.outgoing.push((mailbox.calls, Call { takes_port, ..call }));
+        mailbox.outgoing.push((mailbox.calls, Call { takes_port, needs_quorum: mailbox.needs_quorum, ..call }));
         mailbox.calls
     }
 
@@ -118,8 +125,14 @@ impl SimHost {
         calls: impl Iterator<Item = (&Key, Payload)>,
         deadline: u64,
     ) -> Vec<CallResult> {
-        let call =
-            |(key, payload): (&Key, _)| Call { key: key.clone(), payload, node: None, deadline, takes_port: false };
+        let call = |(key, payload): (&Key, _)| Call {
+            key: key.clone(),
+            payload,
+            node: None,
+            deadline,
+            takes_port: false,
+            needs_quorum: false,
+        };
         let numbers: Vec<u64> = calls.map(|it| self.post(call(it))).collect();
         let mut results = Vec::new();
         for number in numbers {

@@ -160,6 +160,7 @@ impl Cluster<'_> {
             calls: 0,
             sleeps: None,
             takes_port: false,
+            needs_quorum: false,
             operation,
         })));
         (host, id)

@@ -18,6 +18,7 @@ function limits(it) {
     it.memory_max && `At most ${bytes(it.memory_max)} a node`,
     it.hit_target && `Hit target: ${it.hit_target} %`,
     it.reads === "leased" && "Leased reads",
+    it.stale_reads && "Stale Redis reads allowed",
     it.trim_acked && "Trims acknowledged stream entries when full",
     it.regions?.length > 0 && `Sends ${it.send} to ${list(it.regions)}`,
     it.merge === "sessions" && "Merges as sessions: a delete wins",

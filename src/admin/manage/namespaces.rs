@@ -63,6 +63,7 @@ pub fn object(namespace: &Namespace) -> Value {
     fields["memory_max"] = json!(namespace.memory_max);
     fields["hit_target"] = json!(namespace.hit_target);
     fields["reads"] = namespace.reads.name().into();
+    fields["stale_reads"] = namespace.stale_reads.into();
     fields["trim_acked"] = namespace.trim_acked.into();
     fields["regions"] = json!(namespace.regions);
     fields["send"] = namespace.send.name().into();

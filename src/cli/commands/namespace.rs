@@ -68,6 +68,9 @@ pub(crate) struct CreateArgs {
     /// quorum: each read collects r votes; leased: an owner with many reads answers them alone, and writes wait for it
     #[arg(long, value_parser = Reads::ALL.map(Reads::name), default_value = "quorum")]
     reads: String,
+    /// Redis reads without r votes answer from the reachable copies, which may be old, instead of failing
+    #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = false)]
+    stale_reads: bool,
     /// Time to live of writes that set none
     #[arg(long, value_parser = units::ttl, value_name = "DURATION")]
     ttl_default: Option<Duration>,
@@ -129,6 +132,9 @@ pub(crate) struct SetArgs {
     /// quorum: each read collects r votes; leased: an owner with many reads answers them alone, and writes wait for it
     #[arg(long, value_parser = Reads::ALL.map(Reads::name))]
     reads: Option<String>,
+    /// Redis reads without r votes answer from the reachable copies, which may be old, instead of failing
+    #[arg(long, value_name = "BOOL")]
+    stale_reads: Option<bool>,
     /// Time to live of writes that set none; never: they do not expire
     #[arg(long, value_parser = ttl_or_never, value_name = "DURATION")]
     ttl_default: Option<Expiry>,
@@ -279,6 +285,7 @@ async fn set(args: &SetArgs, output: Output) -> Result<(), Failure> {
         ("w", args.w.map(|w| json!(w))),
         ("mode", args.mode.as_ref().map(|mode| json!(mode))),
         ("reads", args.reads.as_ref().map(|reads| json!(reads))),
+        ("stale_reads", args.stale_reads.map(|allows| json!(allows))),
         ("ttl_default", expiry(args.ttl_default)),
         ("ttl_max", expiry(args.ttl_max)),
         ("value_max", args.value_max.map(|bytes| json!(bytes))),
@@ -320,6 +327,7 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), Failure> {
         Some(eviction) => Namespace { eviction, ..namespace },
         None => namespace.with_usual_eviction([]),
     };
+    namespace.stale_reads = args.stale_reads;
     namespace.n = args.n.unwrap_or(namespace.n);
     namespace.r = args.r.unwrap_or(namespace.r.min(namespace.n));
     namespace.w = args.w.unwrap_or(namespace.w.min(namespace.n));
@@ -394,6 +402,7 @@ fn table_of(all: &[Namespace]) -> String {
         "trim acked",
         "reads",
         "merge",
+        "stale reads",
     ]);
     let list = |names: &[String]| if names.is_empty() { "*".to_owned() } else { names.join(",") };
     let millis = |ttl: Option<u64>| ttl.map_or_else(|| "never".to_owned(), |ms| format!("{} s", ms as f64 / 1000.0));
@@ -420,6 +429,7 @@ fn table_of(all: &[Namespace]) -> String {
             namespace.trim_acked.to_string(),
             namespace.reads.name().to_owned(),
             namespace.merge.name().to_owned(),
+            namespace.stale_reads.to_string(),
         ]);
     }
     output::text(&table)

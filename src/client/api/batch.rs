@@ -140,16 +140,6 @@ impl<'a, K: AsRef<[u8]>> GetMany<'a, K> {
     }
 
     common_options!(calls.options);
-
-    /// Sets whether a value that is not loaded in time is a miss or an error.
-    #[doc(hidden)]
-    pub fn purpose(mut self, purpose: ReadPurpose) -> Self {
-        self.calls.begin = match purpose {
-            ReadPurpose::Cache => of_key,
-            ReadPurpose::Exact => |namespace, key| namespace.get(key).purpose(ReadPurpose::Exact).into_future(),
-        };
-        self
-    }
 }
 
 fn of_key<'a, K>(namespace: &Namespace, key: K) -> OpFuture<'a, K, NoValue, Option<Bytes>> {

@@ -50,6 +50,16 @@ impl Namespace {
         self.shared.observe_epoch(epoch);
     }
 
+    /// A view for reads whose caller cannot see the flag `sloppy`. Without R votes they are repeated, and then fail as
+    /// `Unavailable`, unless the namespace has `stale_reads` or R = 1.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_read_quorum(&self) -> Self {
+        let mut view = self.clone();
+        view.needs_quorum = true;
+        view
+    }
+
     /// Whether `after` has made this view.
     #[doc(hidden)]
     pub fn has_first_attempt(&self) -> bool {

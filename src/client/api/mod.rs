@@ -5,8 +5,8 @@
 //! - `operations` has the calls on one key, `batch` those on many keys, and `scan` and `watch` the sequences.
 //! - `typed`, `typed_scan` and `update` use a program's own types. `stream_adapter` turns sequences into streams.
 //! - `get_or_load` is the read-through cache, and `lease` coordinates its loads across processes.
-//! - `embedded`, `embedded_reads`, `permissions` and `transaction` are hidden items for the servers that run inside a
-//!   node.
+//! - `embedded`, `embedded_reads`, `permissions`, `set_once` and `transaction` are hidden items for the servers that
+//!   run inside a node.
 
 pub(crate) mod batch;
 pub(crate) mod builder;
@@ -21,6 +21,7 @@ pub(crate) mod namespace;
 pub(crate) mod operations;
 pub(crate) mod permissions;
 pub(crate) mod scan;
+mod set_once;
 mod stream_adapter;
 pub(crate) mod transaction;
 pub(crate) mod typed;

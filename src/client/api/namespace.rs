@@ -15,8 +15,10 @@ use crate::{
     Batch, Codec, Delete, DeleteOutcome, Entry, Error, ErrorKind, Get, GetEntry, GetMany, Key, Mesh, OpFuture, Set,
     ToKey, Touch, Typed,
 };
+use bytes::Bytes;
 use meshwork_core::{
     id::NamespaceId,
+    transaction::step::Revision,
     wire::{Condition, ReadPurpose, Ttl, inspect::Inspection},
 };
 use std::{
@@ -37,6 +39,8 @@ pub struct Namespace {
     watched: bool,
     /// In a session, the versions that it has seen.
     pub(crate) session: Option<Arc<SessionVersions>>,
+    /// See `with_read_quorum`.
+    pub(crate) needs_quorum: bool,
     /// See `after`.
     pub(super) first_attempt: Option<Arc<Mutex<Option<Box<FirstAttempt>>>>>,
 }
@@ -45,7 +49,7 @@ impl Namespace {
     pub(crate) fn new(shared: Arc<Shared>, name: &str) -> Self {
         let id = NamespaceId::of(name);
         let name = shared.names.keep(id, name);
-        Self { shared, id, name, near: None, watched: false, session: None, first_attempt: None }
+        Self { shared, id, name, near: None, watched: false, session: None, needs_quorum: false, first_attempt: None }
     }
 
     /// The same namespace, in this session.
@@ -84,7 +88,7 @@ impl Namespace {
         let near_state = payload.near_state(&self.shared.near, self.near);
         let mut call = Call::new(&self.shared, self.id, key, payload);
         (call.near_state, call.session) = (near_state, self.session.clone());
-        call.first_attempt = self.take_first_attempt();
+        (call.first_attempt, call.needs_quorum) = (self.take_first_attempt(), self.needs_quorum);
         call
     }
 
@@ -175,6 +179,18 @@ impl Namespace {
     /// Deletes a value. A missing key is not an error.
     pub fn delete<K: AsRef<[u8]>>(&self, key: K) -> Delete<'static, K> {
         Delete { call: self.call(key, Payload::Delete { condition: Condition::Always }) }
+    }
+
+    /// Reads a value of any type, and the state of its key. That has the version of a tombstone, too.
+    #[doc(hidden)]
+    pub fn lookup<K: AsRef<[u8]>>(
+        &self,
+        key: K,
+        purpose: ReadPurpose,
+    ) -> OpFuture<'static, K, NoValue, (Revision, Option<Bytes>)> {
+        let mut call = self.call(key, Payload::Get(purpose));
+        call.always_queues = true;
+        OpFuture { call, finish: decode::lookup }
     }
 
     /// A counted delete (`Condition::COUNTED`). If it is `applied`, it has a `current` version if the key had a value.

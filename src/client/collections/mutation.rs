@@ -231,7 +231,7 @@ impl Namespace {
             return self.call(key, payload);
         }
         let mut call = Call::new(&self.shared, self.id, key, payload);
-        call.first_attempt = self.take_first_attempt();
+        (call.first_attempt, call.needs_quorum) = (self.take_first_attempt(), self.needs_quorum);
         call
     }
 

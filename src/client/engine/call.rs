@@ -126,7 +126,7 @@ pub(crate) struct CallState<'a> {
     pub(super) stage: Stage,
     pub(crate) tried: Tried,
     /// A direct read was tried.
-    pub(super) voted: bool,
+    pub(crate) voted: bool,
     pub(crate) attempts: u32,
     pub(super) retries: u32,
     /// The deadline, on the client's clock.
@@ -138,6 +138,10 @@ pub(crate) struct CallState<'a> {
     pub(super) is_congested: bool,
     /// The value of this `if_version` write comes from a loader, and is not derived from the value that it replaces.
     pub(crate) is_loaded: bool,
+    /// An attempt that may have been applied ends the call (`Namespace::set_once`).
+    pub(crate) is_once: bool,
+    /// See `Namespace::with_read_quorum`.
+    pub(crate) needs_quorum: bool,
     /// See `RequestOptions::class`.
     pub(crate) class: WriteClass,
     /// How the call uses the near cache, if it does.
@@ -228,6 +232,8 @@ impl CallState<'_> {
             maybe_applied: false,
             is_congested: false,
             is_loaded: false,
+            is_once: false,
+            needs_quorum: false,
             class: WriteClass::default(),
             near_state: None,
             session: None,

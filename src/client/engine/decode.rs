@@ -8,6 +8,7 @@ use crate::net::pending::{Body, Response};
 use crate::{Entry, Error, ErrorKind, SetOutcome};
 use bytes::Bytes;
 use meshwork_core::{
+    transaction::step::Revision,
     value::{Kind, MutationResult},
     wire::{Status, inspect::Inspection},
 };
@@ -46,6 +47,17 @@ pub(crate) fn entry(answer: Response, link: Arc<Connection>) -> Result<Option<En
             Ok(Some(Entry { value, version, expires_at, node: link.node(), worth: answer.worth, time }))
         }
         Body::Empty | Body::Written { .. } | Body::Text(_) if answer.status == Status::NotFound => Ok(None),
+        Body::Empty | Body::Written { .. } | Body::Text(_) | Body::Control(_) => Err(unexpected_reply(&link)),
+    }
+}
+
+/// See `Namespace::lookup`.
+pub(crate) fn lookup(answer: Response, link: Arc<Connection>) -> Result<(Revision, Option<Bytes>), Error> {
+    let is_miss = answer.status == Status::NotFound;
+    match answer.body {
+        Body::Value { version, value, .. } => Ok((Revision { version, is_live: true }, Some(value))),
+        Body::Written { version } if is_miss => Ok((Revision { version, is_live: false }, None)),
+        Body::Empty | Body::Text(_) if is_miss => Ok((Revision::default(), None)),
         Body::Empty | Body::Written { .. } | Body::Text(_) | Body::Control(_) => Err(unexpected_reply(&link)),
     }
 }

@@ -168,9 +168,6 @@ impl DirectRead {
         }
         if self.is_query {
             full.status = Status::Ok;
-        } else if full.status == Status::NotFound {
-            // Drops the version of the tombstone or expired value.
-            full.body = Body::Empty;
         }
         Poll::Ready(Ok(full))
     }

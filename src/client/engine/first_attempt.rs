@@ -8,20 +8,24 @@ use crate::engine::router::Links;
 use crate::net::connection::{Connection, answer};
 use crate::net::pending::Response;
 use meshwork_core::wire::{Reply, Status};
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 /// The embedded node's reply to such a request.
 #[doc(hidden)]
-pub struct FirstAttempt(Response);
+pub struct FirstAttempt {
+    reply: Response,
+    /// When the request was sent, if that is known.
+    pub sent: Option<Instant>,
+}
 
 impl FirstAttempt {
     /// Copies a reply.
     pub fn of(reply: &Reply<'_>) -> Self {
-        Self(answer(reply))
+        Self { reply: answer(reply), sent: None }
     }
 
     pub(super) fn may_be_applied(&self) -> bool {
-        self.0.maybe_applied || matches!(self.0.status, Status::Ok | Status::Unknown)
+        self.reply.maybe_applied || matches!(self.reply.status, Status::Ok | Status::Unknown)
     }
 }
 
@@ -29,7 +33,7 @@ impl LentCall<'_, '_> {
     /// Whether `first` counts as an attempt. A read that was refused for load does not: other owners may have refused
     /// it for a congested link between the nodes, and this client has links of its own.
     pub(super) fn counts(&self, first: &FirstAttempt) -> bool {
-        !matches!(first.0.status, Status::Overloaded { .. }) || self.payload.op().is_some_and(|op| op.writes())
+        !matches!(first.reply.status, Status::Overloaded { .. }) || self.payload.op().is_some_and(|op| op.writes())
     }
 
     /// Counts `first` as this call's attempt at the embedded node. Returns its response, and the link to that node.
@@ -45,6 +49,6 @@ impl LentCall<'_, '_> {
             table.and_then(|table| table.own_member_index()).into_iter().for_each(|member| self.tried.add(member));
         }
         self.attempts += 1;
-        (first.0, self.mesh.local(place.map_or(0, |(shard, _)| shard)))
+        (first.reply, self.mesh.local(place.map_or(0, |(shard, _)| shard)))
     }
 }

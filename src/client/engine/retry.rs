@@ -19,6 +19,9 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+const WITHOUT_QUORUM: &str =
+    "too few owners of the key have answered, so its value may be old, and the namespace allows no stale_reads";
+
 /// Whether another attempt may follow one that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Retry {
@@ -53,6 +56,10 @@ impl LentCall<'_, '_> {
                 let text = "the key has no value now, and an earlier attempt may have set its expiry";
                 Some(Err(self.over(Error::new(ErrorKind::Unknown, text).at(link.address))))
             }
+            Ok(answer) if answer.worth.sloppy && self.needs_quorum && !self.allows_stale_reads() => {
+                let (status, body) = (Status::Unavailable { need: 0, have: 0 }, Body::Text(WITHOUT_QUORUM.into()));
+                self.after_failure(Ok(Response { status, body, ..answer }), &link).map(Err)
+            }
             Ok(answer) if answer.is_success() => {
                 self.mesh.observe_epoch(answer.worth.epoch);
                 self.learn_quorum(answer.worth);
@@ -61,6 +68,13 @@ impl LentCall<'_, '_> {
             }
             failed => self.after_failure(failed, &link).map(Err),
         }
+    }
+
+    /// See `Namespace::with_read_quorum`.
+    #[cold]
+    fn allows_stale_reads(&self) -> bool {
+        let namespaces = self.mesh.dialer.local.as_ref().and_then(|node| node.namespaces());
+        namespaces.is_some_and(|all| all.get(self.namespace).is_some_and(|it| it.stale_reads || it.r == 1))
     }
 
     /// Whether a repeated touch has found no value, which the TTL of its earlier attempt may have ended.
@@ -108,7 +122,7 @@ impl LentCall<'_, '_> {
         // Only the first free retry is immediate: a second rejection suggests that more than one node has a problem.
         let immediately = retry == Retry::Free && self.retries == 0;
         let pause = if immediately { Duration::ZERO } else { jitter.max(pause).max(left) };
-        if !self.may_retry(retry, pause) {
+        if self.is_once && self.maybe_applied || !self.may_retry(retry, pause) {
             if left.is_zero() {
                 return Some(self.over(error));
             }

@@ -104,6 +104,7 @@ impl LentCall<'_, '_> {
         loop {
             let (answer, link) = ready!(self.poll_once(context))?;
             let found = match &answer.body {
+                _ if answer.status == Status::NotFound && matches!(self.payload, Payload::Get(_)) => None,
                 Body::Value { version, .. } | Body::Written { version } => Some(*version),
                 Body::Empty | Body::Text(_) | Body::Control(_) => None,
             };

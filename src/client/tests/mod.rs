@@ -3,7 +3,7 @@
 use crate::testing::mock_server::{FakeLocal, FakeMesh, Fault, until};
 use crate::{Error, ErrorKind, Mesh, MeshState, Profile, Tls};
 use meshwork_core::wire::{
-    Status,
+    Status, Ttl,
     control::{ClientControl, ControlReply},
 };
 use meshwork_transport::{Authority, Role};
@@ -67,6 +67,29 @@ async fn what_was_set_is_read_back_with_its_version_and_worth() {
     assert!(mesh.delete("k").await.unwrap().applied);
     assert_eq!(mesh.get("k").await.unwrap(), None);
     assert!(!mesh.touch("k", ms(1000)).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_write_that_takes_effect_once_is_not_repeated_over_a_later_one() {
+    let mesh = Mesh::fake();
+    let (cache, other) = (mesh.namespace("default"), mesh.faults().connect());
+    mesh.faults().lose_next_reply();
+    cache.set_once(b"calm", b"first", Ttl::Default).await.expect("no other write has come");
+    assert_eq!(other.get("calm").await.unwrap().unwrap(), "first");
+
+    mesh.faults().lose_next_reply();
+    let overwrite = async {
+        for _ in 0..10_000 {
+            if other.get("busy").await.unwrap().is_some() {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        other.set("busy", "second").await.unwrap();
+    };
+    let (written, ()) = tokio::join!(cache.set_once(b"busy", b"first", Ttl::Default), overwrite);
+    assert!(written.err().is_none_or(|error| error.maybe_applied()));
+    assert_eq!(other.get("busy").await.unwrap().unwrap(), "second");
 }
 
 #[tokio::test]

@@ -4,14 +4,19 @@ use crate::context::Context;
 use crate::context::gate::intents::INTENT_WAIT;
 use crate::context::gate::locks::Class;
 use crate::context::gate::queue::{Reason, Waiter};
-use crate::context::gate::{EDIT_WAIT, Need, Passage, READ_WAIT};
+use crate::context::gate::{EDIT_WAIT, Need, PLAIN_WAIT, Passage, READ_WAIT};
 use crate::id::{KeyHash, TransactionId};
+use crate::limits::WRITE_TIMEOUT;
 use crate::origin::{PeerShard, Sender};
 use crate::outbox::ShardOutbox;
 use crate::wire::ReadPurpose;
 use crate::wire::frame::Decoder;
 use crate::wire::peer::{Found, PeerMessage, Refusal, ReplicaState, Replicated, ReplicationKind};
 use crate::wire::region::ImportForm;
+use std::time::Duration;
+
+/// The copy of a write passes after this time, as a hint does. Its coordinator has stopped counting votes.
+const COPY_WAIT: Duration = WRITE_TIMEOUT.saturating_add(PLAIN_WAIT);
 
 /// Queues or refuses a message, if its key is cold or locked. Returns whether it did.
 #[inline]
@@ -21,8 +26,13 @@ pub(crate) fn stops(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>
         || !cx.intents.is_empty() && stops_at_intent(cx, from, message, out)
 }
 
-/// A read never passes an intent: its proposer may have acknowledged the effect.
+/// A read never passes an intent: its proposer may have acknowledged the effect. A write waits if its vote depends on
+/// the outcome. Readers would see it after an abort, and it must not get a second version then.
 fn stops_at_intent(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
+    if let PeerMessage::Replicate { id, key, entry, fallback_for: None, kind: ReplicationKind::Client, .. } = message {
+        return cx.intents.effect_above(key, entry.version).is_some()
+            && holds_copy(cx, (from, *id), key.hash, message, out);
+    }
     let (PeerMessage::Read { id, key, .. } | PeerMessage::Lock { id, key, .. }) = *message else { return false };
     let stops = cx.intents.blocks(key.hash);
     if stops && !cx.wait_for_end(key.hash, (Class::Plain, INTENT_WAIT), Sender::Peer(from), |it| message.encode(it)) {
@@ -66,32 +76,51 @@ fn stops_at_tier(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, o
 }
 
 fn stops_at_lock(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
-    let (id, hash, decides, is_for_write, own) = match *message {
-        PeerMessage::Read { id, key, decides, is_for_write, .. } => (id, key.hash, decides, is_for_write, None),
-        PeerMessage::Lock { id, key, holder, .. } => (id, key.hash, true, true, Some(holder)),
+    let (id, hash, is_copy, own) = match *message {
+        PeerMessage::Read { id, key, .. } => (id, key.hash, false, None),
+        PeerMessage::Lock { id, key, holder, .. } => (id, key.hash, false, Some(holder)),
         PeerMessage::Replicate {
             id,
             key,
             fallback_for: None,
             kind: ReplicationKind::Client | ReplicationKind::Patch,
             ..
-        } => (id, key.hash, false, false, None),
+        } => (id, key.hash, true, None),
         _ => return false,
     };
-    // The node that placed a lock obeys it, unless it has restarted since. A restarted node announces its decisions.
-    let passes = |(holder, decider)| own == Some(holder) || decider == from.node && !decides;
+    // The node that placed a lock writes its effect. Its reads wait, because it may have restarted since.
+    let passes = |(holder, decider)| own == Some(holder) || decider == from.node && is_copy;
     if cx.locks.holder(hash).is_none_or(passes) {
         return false;
     }
-    if cx.wait_at_lock(hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame)) {
-        return true;
+    if is_copy {
+        return holds_copy(cx, (from, id), hash, message, out);
     }
-    // A node that was paused may not know that another one has taken over its keys, and announces nothing.
-    let is_refused = decides || is_for_write;
-    if is_refused {
+    if !cx.wait_at_lock(hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame)) {
         refuse_as_locked(cx, from, id, out);
     }
-    is_refused
+    true
+}
+
+/// Queues the copy of a write at a lock or an intent, and tells its coordinator why the vote is late. A refusal would
+/// not undo the write, because that coordinator has stored it. Returns `false` if the copy passes.
+fn holds_copy(
+    cx: &mut Context,
+    (from, id): (PeerShard, u64),
+    hash: KeyHash,
+    message: &PeerMessage<'_>,
+    out: &mut dyn ShardOutbox,
+) -> bool {
+    // A coordinator of 0.1.4 would take the report for a refusal.
+    if !cx.has_commit {
+        return cx.wait_at_lock(hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame));
+    }
+    let waits = cx.wait_for_end(hash, (Class::Plain, COPY_WAIT), Sender::Peer(from), |frame| message.encode(frame));
+    if waits {
+        let (hlc, outcome) = (cx.replica.reading_for_peers(cx.now), Replicated::Refused(Refusal::Locked));
+        out.send(from, &PeerMessage::Replicated { id, hlc, state: ReplicaState::Fallback, outcome });
+    }
+    waits
 }
 
 /// Refuses the lock requests that still wait for this key when their transaction unlocks it. A request that is granted

@@ -24,6 +24,7 @@ use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::scratch::Scratch;
 use crate::time::{Mono, Wall};
+use crate::value::Version;
 use crate::wire::client::{Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status};
 use crate::wire::direct_vote::{DirectVote, QUORUM};
 use crate::wire::peer::PeerMessage;
@@ -76,7 +77,8 @@ impl Vote {
         let Self { state, expires_at, quorum_info, .. } = *self;
         let (status, body) = match value {
             Some(value) => (Status::Ok, ReplyBody::Value { version: state.version(), expires_at, value }),
-            None => (Status::NotFound, ReplyBody::Empty),
+            None if state.version() == Version::ZERO => (Status::NotFound, ReplyBody::Empty),
+            None => (Status::NotFound, ReplyBody::Written { version: state.version() }),
         };
         Reply { worth: quorum_info, body, ..Reply::status(0, status) }
     }

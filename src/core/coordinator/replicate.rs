@@ -199,7 +199,7 @@ impl Write {
         let votes = &self.votes;
         let has_failed = |at: &usize| match votes.targets.answer(*at) {
             WriteResponse::Unasked | WriteResponse::Lost => true,
-            WriteResponse::Pending => votes.is_soft_timed_out(),
+            WriteResponse::Pending => votes.is_soft_timed_out() && !votes.is_locked(*at),
             _ => false,
         };
         let is_uncovered = |member: &u16| {

@@ -85,7 +85,7 @@ pub(super) fn deliver(origin: Origin, reply: Reply<'_>, out: &mut dyn ShardOutbo
     }
 }
 
-/// Sends the found entry if it is live at `wall`, else `NotFound`. Returns whether it was a hit.
+/// Sends the found entry if it is live at `wall`, else `NotFound` with its version. Returns whether it was a hit.
 pub(super) fn deliver_read(
     origin: Origin,
     found: Option<&Entry<'_>>,
@@ -106,7 +106,8 @@ pub(super) fn deliver_read(
             true
         }
         None => {
-            deliver(origin, Reply { worth: quorum_info, ..Reply::status(0, Status::NotFound) }, out);
+            let body = found.map_or(ReplyBody::Empty, |entry| ReplyBody::Written { version: entry.version });
+            deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::NotFound) }, out);
             false
         }
     }

@@ -154,7 +154,7 @@ impl ConditionalOp {
         }
     }
 
-    /// Whether it is a query, which may pass a lock.
+    /// Whether it is a query, which writes nothing.
     pub(super) fn is_query(&self) -> bool {
         matches!(self, Self::Mutate { mutation, .. } if is_query(mutation))
     }

@@ -384,6 +384,10 @@ impl Write {
                 votes.on_pulling(at);
                 return self.advance(cx, id, out);
             }
+            Replicated::Refused(Refusal::Locked) => {
+                votes.on_locked(at);
+                return self.advance(cx, id, out);
+            }
             Replicated::Refused(Refusal::NoBase)
                 if votes.targets.answer(at) == WriteResponse::Pending && votes.targets.is_owner(at) =>
             {
@@ -539,7 +543,10 @@ impl Write {
 
     pub(super) fn on_timeout(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) -> WriteStep {
         for at in 0..self.votes.targets.len() {
-            self.votes.record(at, WriteResponse::Lost);
+            // A locked owner stores the write later, and no fallback counts in its place.
+            if !self.votes.is_locked(at) {
+                self.votes.record(at, WriteResponse::Lost);
+            }
         }
         if self.task.origin != Origin::Nobody && matches!(self.votes.verdict(), Verdict::Done(_)) {
             let next = self.advance(cx, id, out);

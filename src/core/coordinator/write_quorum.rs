@@ -5,7 +5,8 @@
 //! - `Superseded` is not an acknowledgement. If fewer than W eligible owners apply the write, it gets a version above
 //!   the reported one. After `RESTAMPS_MAX` attempts the reply is `Ok`, flagged as superseded.
 //! - No write gets a new version while an owner is pending, until the soft timeout. The newer version may be of a write
-//!   that has read this one at that owner, and a new version would undo it.
+//!   that has read this one at that owner, and a new version would undo it. If `Superseded` itself is that late, this
+//!   node is the slow one, and waits until the timeout.
 //! - Strict: only `Applied` of Ready owners counts. Sloppy: SloppyOnly owners count too. The votes of Syncing owners
 //!   and fallbacks are *provisional*. They count only when no eligible owner is pending, because that owner might
 //!   answer `Superseded`. If Syncing owners never counted, two restarts would stop sloppy writes although W nodes are
@@ -88,6 +89,8 @@ pub(crate) struct WriteQuorum {
     restamps_left: u8,
     /// The soft timeout has fired, so the write no longer waits for silent owners.
     soft_timed_out: bool,
+    /// An owner has superseded the first version after the soft timeout.
+    is_overtaken: bool,
     /// The number of targets at the last soft timeout. Those among them that are still pending are silent.
     silent: u8,
     /// A newer write has replaced this one at the coordinator, and is sent in its place.
@@ -96,6 +99,8 @@ pub(crate) struct WriteQuorum {
     gone: bool,
     /// A bit for each pending member that has said that it pulls a large collection first.
     pulling: u64,
+    /// A bit for each member that has said that the write waits at a lock.
+    locked: u64,
     /// The highest version that a `Superseded` reported.
     pub(crate) reported: Version,
     /// The highest `hold_until` that a `Superseded` reported.
@@ -116,10 +121,12 @@ impl WriteQuorum {
             strict,
             restamps_left: crate::limits::RESTAMPS_MAX,
             soft_timed_out: false,
+            is_overtaken: false,
             silent: 0,
             lost: false,
             gone: false,
             pulling: 0,
+            locked: 0,
             reported: Version::ZERO,
             hold_until: None,
         }
@@ -182,6 +189,9 @@ impl WriteQuorum {
         let open = matches!(self.targets.answer(position), WriteResponse::Pending);
         if open {
             self.targets.set(position, answer);
+            self.is_overtaken |= matches!(answer, WriteResponse::Superseded(_))
+                && self.soft_timed_out
+                && self.restamps_left == crate::limits::RESTAMPS_MAX;
         }
         open
     }
@@ -192,8 +202,29 @@ impl WriteQuorum {
         self.pulling |= 1 << position;
     }
 
+    /// The member at `position` votes when a lock or an intent has ended. It does not count as silent either.
+    pub(crate) fn on_locked(&mut self, position: usize) {
+        self.locked |= 1 << position;
+    }
+
     fn is_silent(&self, position: usize) -> bool {
-        self.targets.answer(position) == WriteResponse::Pending && self.pulling >> position & 1 == 0
+        self.targets.answer(position) == WriteResponse::Pending && (self.pulling | self.locked) >> position & 1 == 0
+    }
+
+    /// Whether the write waits for its pending owners. No fallback replaces a locked one, or it would pass the lock.
+    fn awaits_owners(&self) -> bool {
+        !self.soft_timed_out || (0..self.targets.owners()).any(|at| self.is_locked(at))
+    }
+
+    /// Whether fewer than W owners hold the write, in any state.
+    fn lacks_owners(&self) -> bool {
+        let owners = &self.targets.answers()[..self.targets.owners()];
+        owners.iter().filter(|answer| matches!(answer, WriteResponse::Applied(_))).count() < usize::from(self.need)
+    }
+
+    /// Whether the write waits at a lock or an intent of the member at `position`.
+    pub(crate) fn is_locked(&self, position: usize) -> bool {
+        self.targets.answer(position) == WriteResponse::Pending && self.locked >> position & 1 == 1
     }
 
     /// Downgrades the vote at `position` to at most `state`.
@@ -264,7 +295,7 @@ impl WriteQuorum {
     /// Begins again with a new version: all reached members are asked again.
     pub(crate) fn restamp(&mut self) {
         assert!(self.restamps_left > 0, "a verdict of Restamp is only given while stamps are left");
-        self.restamps_left -= 1;
+        (self.restamps_left, self.locked, self.is_overtaken) = (self.restamps_left - 1, 0, false);
         for position in 0..self.targets.len() {
             match self.targets.answer(position) {
                 WriteResponse::Pending
@@ -309,7 +340,7 @@ impl WriteQuorum {
     /// Maps all members to their indexes in a new ring. A member that left loses its vote, but may still hold the
     /// write.
     pub(crate) fn remap(&mut self, new_index: impl Fn(u16) -> Option<u16>) {
-        self.gone |= self.applied() > 0 || self.is_waiting() || self.pulling != 0;
+        self.gone |= self.applied() > 0 || self.is_waiting() || self.pulling | self.locked != 0;
         self.targets.remap(new_index, WriteResponse::Lost);
     }
 
@@ -413,7 +444,8 @@ impl WriteQuorum {
             // responses.
             let (newer_here, newer_in_other) =
                 (votes < self.need, enough_in_other && votes_in_other < self.need_in_other);
-            if !self.soft_timed_out && (newer_here && owners_out > 0 || newer_in_other && out_in_other > 0) {
+            let may_be_read = newer_here && owners_out > 0 || newer_in_other && out_in_other > 0;
+            if may_be_read && (self.awaits_owners() || self.is_overtaken && self.lacks_owners()) {
                 return Verdict::Wait;
             }
             let newer = newer_here || newer_in_other;
@@ -428,7 +460,7 @@ impl WriteQuorum {
             }
             return if self.strict { Verdict::Short { have: votes_in_other } } else { done(votes, newer) };
         }
-        if owners_out > 0 && (self.strict || !self.soft_timed_out) {
+        if owners_out > 0 && (self.strict || self.awaits_owners()) {
             return Verdict::Wait;
         }
         if !self.strict && votes + newer + provisional + newer_there >= self.need {

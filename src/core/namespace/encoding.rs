@@ -4,7 +4,8 @@
 //! All others follow by name in alphabetical order, unless they have their default. A node keeps the settings that it
 //! does not know, and passes them on.
 //!
-//! A new setting needs a `Feature`. Its type is a boolean, a number, a string, or a list or map of those.
+//! A new setting needs a `Feature` if older nodes must obey it. Its type is a boolean, a number, a string, or a list or
+//! map of those.
 
 use super::{Ack, Eviction, MergeMode, Mode, Namespace, NamespaceError, NamespaceKind, Reads, SendMode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
@@ -97,6 +98,7 @@ impl Namespace {
             ("reads", text(self.reads.name(), Reads::Quorum.name())),
             ("regions", list(self.regions.clone())),
             ("send", text(self.send.name(), SendMode::Values.name())),
+            ("stale_reads", self.stale_reads.then_some(Setting::Flag(true))),
             ("trim_acked", self.trim_acked.then_some(Setting::Flag(true))),
             ("writers", list(self.writers.clone())),
         ];
@@ -146,6 +148,7 @@ readers! {
     reads: Reads, Reads;
     regions: Vec<String>, Regions;
     send: SendMode, Send;
+    stale_reads: bool, StaleReads;
     trim_acked: bool, TrimAcked;
 }
 

@@ -78,6 +78,9 @@ pub struct Namespace {
     /// How reads are served. [`Self::has_leased_reads`] says whether leases have an effect.
     #[serde(default, deserialize_with = "encoding::reads")]
     pub reads: Reads,
+    /// Whether the Redis port answers a read without R votes, from the copies that it reaches.
+    #[serde(default, deserialize_with = "encoding::stale_reads")]
+    pub stale_reads: bool,
     /// The regions that the namespace is linked to, in alphabetical order. Empty: it stays in this region.
     #[serde(default, deserialize_with = "encoding::regions")]
     pub regions: Vec<String>,
@@ -109,6 +112,7 @@ pub const SETTING_NAMES: &[&str] = &[
     "w",
     "mode",
     "reads",
+    "stale_reads",
     "ttl_default",
     "ttl_max",
     "value_max",
@@ -195,6 +199,9 @@ pub enum NamespaceError {
     /// `trim_acked` is no boolean.
     #[error("trim_acked must be a boolean: give true or false, or leave it out")]
     TrimAcked,
+    /// `stale_reads` is no boolean.
+    #[error("stale_reads must be a boolean: give true or false, or leave it out")]
+    StaleReads,
     /// `regions` is no list of names.
     #[error("regions must be a list of at most 7 names of regions: see `meshwork region status`")]
     Regions,
@@ -245,6 +252,7 @@ impl Namespace {
             hit_target: None,
             trim_acked: false,
             reads: Reads::Quorum,
+            stale_reads: false,
             regions: Vec::new(),
             send: SendMode::Values,
             merge: MergeMode::Standard,

@@ -233,6 +233,11 @@ impl Draft {
         self.current.as_ref().map(|stored| stored.version)
     }
 
+    /// The version of the entry that the draft began with, also of a tombstone or an expired value.
+    pub fn base_version(&self) -> Version {
+        self.base.unwrap_or_default().version
+    }
+
     /// Whether a field of a hash has expired at or after `since`. That changes no version.
     pub fn has_lost_a_field(&self, since: Wall) -> bool {
         self.current.as_ref().is_some_and(|stored| expires_within(&stored.value, since..=self.fields_at))

@@ -1,63 +1,43 @@
 //! Commands on keys of any type: `DEL`, `EXISTS`, `TYPE` and `MEMORY`.
 
 use crate::commands::events::{EventClass, EventOn};
-use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, KEY_AFTER_SUBCOMMAND, handler};
+use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, Isolation, KEY_AFTER_SUBCOMMAND, handler};
 use crate::exec::context::Context;
 use crate::exec::drafts::Drafts;
 use crate::exec::mutation::bytes_of;
-use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
+use crate::exec::one_moment::RevisionHash;
+use crate::exec::read_batches::BATCH_KEYS_MAX;
 use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use meshwork_client::{Error, ErrorKind};
-use meshwork_core::transaction::{Access, Draft};
+use meshwork_core::transaction::{Access, Draft, step::Revision};
 use meshwork_core::value::{Kind, large::size_of_value};
 use meshwork_core::wire::ReadPurpose;
-use std::{borrow::Borrow, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::write("DEL", -2, ALL_KEYS, handler!(del), "Delete keys").uses_metadata().event(
-        EventClass::Generic,
-        "del",
-        EventOn::NonZero,
-    ),
-    Command::read("EXISTS", -2, ALL_KEYS, handler!(exists), "Count the keys that are there").uses_metadata(),
+    deletion("DEL"),
+    existence("EXISTS"),
     Command::read("MEMORY", -2, KEY_AFTER_SUBCOMMAND, handler!(memory), "Return how much memory a value takes"),
-    Command::read("TOUCH", -2, ALL_KEYS, handler!(exists), "Count the keys that are there").uses_metadata(),
+    existence("TOUCH"),
     Command::read("TYPE", 2, FIRST_KEY, handler!(r#type), "Return the type of a value").uses_metadata(),
-    Command::write("UNLINK", -2, ALL_KEYS, handler!(del), "Delete keys").uses_metadata().event(
-        EventClass::Generic,
-        "del",
-        EventOn::NonZero,
-    ),
+    deletion("UNLINK"),
 ];
 
-/// Counts the keys that exist, and calls `see` with each key and whether it exists. The keys are read in batches,
-/// because each read also returns the value.
-async fn count_existing<K: Borrow<Bytes> + AsRef<[u8]>>(
-    ctx: &Context<'_>,
-    keys: &[K],
-    see: impl Fn(&K, bool),
-) -> Result<usize, Reply> {
-    let (mut batches, mut there) = (ctx.batches(keys, Footprint::Value), 0);
-    while let Some(batch) = batches.next().await {
-        let values = ctx.get_many(batch, ReadPurpose::Exact).await;
-        ctx.account.record_value(values.iter().flatten().flatten().map(Bytes::len).max().unwrap_or(0));
-        for (key, value) in batch.iter().zip(values) {
-            let is_there = match value {
-                Ok(value) => value.is_some(),
-                // The key holds a typed value, such as a hash.
-                Err(error) if *error.kind() == ErrorKind::WrongKind => true,
-                Err(error) => return Err(errors::from_mesh(&error)),
-            };
-            see(key, is_there);
-            there += usize::from(is_there);
-        }
-    }
-    Ok(there)
+const fn deletion(name: &'static str) -> Command {
+    Command::write(name, -2, ALL_KEYS, handler!(del), "Delete keys")
+        .uses_metadata()
+        .isolation(Isolation::Deletes)
+        .event(EventClass::Generic, "del", EventOn::NonZero)
 }
 
-/// As `count_existing`, on the drafts of a transaction, which keep no long value for it. It may delete the keys.
+const fn existence(name: &'static str) -> Command {
+    Command::read(name, -2, ALL_KEYS, handler!(exists), "Count the keys that are there")
+        .uses_metadata()
+        .isolation(Isolation::OwnCheck)
+}
+
+/// Counts the keys that exist in the drafts of a transaction, which keep no long value for it. It may delete the keys.
 async fn count_drafts(ctx: &Context<'_>, drafts: &Drafts<'_>, keys: &[Bytes], deletes: bool) -> Result<Reply, Reply> {
     let (mut count, failed) = (0, |error| errors::from_mesh(&error));
     if keys.len() > 1 {
@@ -86,7 +66,16 @@ pub(crate) async fn exists(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Rep
     if let Some(drafts) = ctx.drafts {
         return Box::pin(count_drafts(ctx, drafts, arguments, false)).await;
     }
-    count_existing(ctx, arguments, |_, _| {}).await.map(Reply::count)
+    let count = async || {
+        let (mut there, mut hash) = (0, RevisionHash::default());
+        let see = |_: &Bytes, revision: Revision| {
+            there += usize::from(revision.is_live);
+            hash.add(revision);
+        };
+        ctx.for_each_revision(arguments, ReadPurpose::Exact, see).await?;
+        Ok((Reply::count(there), hash))
+    };
+    ctx.at_one_moment(arguments, ReadPurpose::Exact, count).await
 }
 
 /// `DEL key …`: deletes every key, and replies with the number that existed. `UNLINK` is the same.
@@ -107,25 +96,28 @@ pub(crate) async fn del(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply,
         for (key, result) in keys.iter().zip(ctx.delete_counted(keys).await) {
             match result {
                 Ok(Some(is_there)) => there += usize::from(is_there),
-                // A plain delete needs no majority and no memory, and may be repeated.
-                result => {
-                    uncounted.push(*key);
-                    unknown = unknown.or(result.err().filter(Error::maybe_applied));
-                }
+                // A second delete could remove a later value.
+                Err(error) if error.maybe_applied() => unknown = unknown.or(Some(error)),
+                // A plain delete needs no majority and no memory.
+                Ok(None) | Err(_) => uncounted.push(*key),
             }
         }
         ctx.account.yield_if_due().await;
     }
     if !uncounted.is_empty() {
-        let counted = Box::pin(count_and_delete(ctx, &uncounted)).await;
-        there += unknown.map_or(counted, |error| Err(errors::from_mesh(&error)))?;
+        there += Box::pin(count_and_delete(ctx, &uncounted)).await?;
     }
-    Ok(Reply::count(there))
+    unknown.map_or(Ok(Reply::count(there)), |error| Err(errors::from_mesh(&error)))
 }
 
 /// Counts the keys that exist, and then deletes all. Two clients may count the same value.
 async fn count_and_delete(ctx: &Context<'_>, keys: &[&Bytes]) -> Result<usize, Reply> {
-    let there = count_existing(ctx, keys, |key, is_there| ctx.record(key, is_there)).await?;
+    let mut there = 0;
+    let see = |key: &&Bytes, Revision { is_live, .. }| {
+        there += usize::from(is_live);
+        ctx.record(key, is_live);
+    };
+    ctx.for_each_revision(keys, ReadPurpose::Exact, see).await?;
     let ctx = &Context { no_ops: None, ..*ctx };
     // Delete absent keys too, because the read may have missed a value on another replica.
     for keys in keys.chunks(BATCH_KEYS_MAX) {

@@ -8,6 +8,7 @@ use crate::commands::connection::{ConnectionCommand, ScriptCall};
 use crate::commands::events::{EventClass, EventOn, EventRule, FindEvents, TtlChange};
 use crate::commands::strings::{counters, set};
 use crate::exec::context::Context;
+use crate::exec::one_moment::ATOMIC_KEYS_MAX;
 use crate::exec::read_batches::Footprint;
 use crate::exec::simple::{ParseSimple, Simple};
 use crate::exec::single_op::ParseOp;
@@ -18,7 +19,6 @@ use crate::spare::reuse;
 use bytes::Bytes;
 use meshwork_core::pipeline::Access;
 use meshwork_core::transaction::Access as KeyUse;
-use meshwork_core::wire::ReadPurpose;
 use std::pin::Pin;
 
 /// A command with its arguments, the name first.
@@ -125,6 +125,22 @@ pub(super) enum WriteOrder {
     Conditional,
 }
 
+/// How a command is atomic outside `MULTI`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Isolation {
+    /// It has one key, or only reads.
+    Usual,
+    /// It only reads, and its handler calls `Context::at_one_moment`.
+    OwnCheck,
+    /// It runs as a transaction, as `LMOVE` and `EVAL` do.
+    Transaction,
+    /// It runs as a transaction if it has several keys.
+    SeveralKeys,
+    /// The same. But it deletes each key separately if the transaction lacks memory or owners, because a full or
+    /// cut-off node must still delete.
+    Deletes,
+}
+
 /// The options that make a write conditional. `SET` has a parser of its own.
 const CONDITIONS: [&[u8]; 7] = [b"NX", b"XX", b"GT", b"LT", b"FNX", b"FXX", b"NOMKSTREAM"];
 /// No command has more words of options, so a condition is among these.
@@ -152,8 +168,7 @@ pub(crate) struct Command {
     order: WriteOrder,
     /// The command may read keys that are not among its arguments.
     pub(crate) reads_any_key: bool,
-    /// The command runs as a transaction even outside `MULTI`, as `LMOVE` and `EVAL` do.
-    is_atomic: bool,
+    isolation: Isolation,
     pub(crate) events: EventRule,
     /// How a successful command changes the TTL of its keys; used for the events `expire` and `expired`.
     pub(crate) ttl: fn(&[Bytes]) -> TtlChange,
@@ -177,7 +192,7 @@ impl Command {
             summary,
             order: WriteOrder::Unconditional,
             reads_any_key: false,
-            is_atomic: false,
+            isolation: Isolation::Usual,
             events: EventRule::None,
             ttl: |_| TtlChange::Clear,
             reads: Reads::Value,
@@ -289,7 +304,7 @@ impl Command {
     pub(crate) fn simple<'a>(&self, request: &'a [Bytes]) -> Option<Simple<'a>> {
         let arguments = &request[1..];
         match self.handler {
-            Handler::Key(KeyCommand::Get) => Some(Simple::Get(ReadPurpose::Cache)),
+            Handler::Key(KeyCommand::Get) => Some(Simple::Get),
             Handler::Key(KeyCommand::Counter(amount)) => {
                 Some(Simple::Edit(counters::increment(amount(arguments).ok()?)))
             }
@@ -300,7 +315,12 @@ impl Command {
 
     /// Makes the command a transaction of its own.
     pub(super) const fn atomic(self) -> Self {
-        Self { is_atomic: true, ..self }
+        self.isolation(Isolation::Transaction)
+    }
+
+    /// Declares how the command is atomic outside `MULTI`.
+    pub(super) const fn isolation(self, isolation: Isolation) -> Self {
+        Self { isolation, ..self }
     }
 
     /// Declares when the reply can be far longer than the stored values and the arguments together.
@@ -391,7 +411,28 @@ impl Command {
     /// Whether this request runs as a transaction, also outside `MULTI`. `SORT` does so only with `STORE`.
     #[inline]
     pub(crate) fn is_transaction(&self, request: &[Bytes]) -> bool {
-        self.is_atomic && (self.movable_keys != Some(MovableKeys::AfterStore) || self.keys_of(request).count() > 1)
+        match self.isolation {
+            Isolation::Usual | Isolation::OwnCheck => false,
+            Isolation::Transaction => {
+                self.movable_keys != Some(MovableKeys::AfterStore) || self.keys_of(request).count() > 1
+            }
+            Isolation::SeveralKeys | Isolation::Deletes => self.has_several_keys(request),
+        }
+    }
+
+    /// Whether the handler of this read must run between two reads of its keys' versions (`exec::one_moment`).
+    #[inline]
+    pub(crate) fn needs_version_check(&self, request: &[Bytes]) -> bool {
+        self.isolation == Isolation::Usual && self.has_several_keys(request)
+    }
+
+    /// See `Isolation::Deletes`.
+    pub(crate) fn only_deletes(&self) -> bool {
+        self.isolation == Isolation::Deletes
+    }
+
+    fn has_several_keys(&self, request: &[Bytes]) -> bool {
+        (2..=ATOMIC_KEYS_MAX).contains(&self.keys_of(request).take(ATOMIC_KEYS_MAX + 1).count())
     }
 
     /// The keys of a request. Argument 0 is the command's name.

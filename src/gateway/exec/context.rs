@@ -282,9 +282,8 @@ impl Context<'_> {
             let written = self.with_draft(drafts, key, access, |draft| draft.put(value.clone(), expiry.ttl())).await;
             return written.map_err(|error| errors::from_mesh(&error));
         }
-        let done =
-            self.namespace.set(key, value).with_ttl(expiry.ttl()).await.map_err(|error| errors::from_mesh(&error))?;
-        self.acks.store(done.worth.acks, Ordering::Relaxed);
+        let written = Box::pin(self.namespace.set_once(key, value, expiry.ttl())).await;
+        self.acks.store(written.map_err(|error| errors::from_mesh(&error))?.acks, Ordering::Relaxed);
         Ok(())
     }
 

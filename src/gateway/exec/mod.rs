@@ -11,6 +11,7 @@ pub(crate) mod drafts;
 pub(crate) mod kept_budget;
 pub(crate) mod mutation;
 pub(crate) mod no_ops;
+pub(crate) mod one_moment;
 pub(crate) mod pages;
 pub(crate) mod pool;
 pub(crate) mod port;

@@ -11,7 +11,7 @@ use meshwork_core::id::NamespaceId;
 use meshwork_core::pipeline::{Convert, Group, ReplySlots};
 use meshwork_core::wire::local::LocalLink;
 use meshwork_core::wire::port::{Port, PortBatch};
-use std::{future::poll_fn, rc::Rc};
+use std::{future::poll_fn, rc::Rc, time::Instant};
 
 /// A converter that knows the epoch of the layout that its replies have named.
 pub(crate) trait KnowsEpoch {
@@ -66,9 +66,9 @@ impl<C: Convert + Default + 'static> ShardPort<C> {
         mut keys: impl Iterator<Item = (&'k [u8], bool)>,
         mut submit: impl FnMut(&Group<C>, &mut dyn PortBatch) -> Submitted,
     ) -> Option<Pending<'_, C>> {
-        let (group, mut submitted) = (self.slots.open(), None);
+        let (group, sent, mut submitted) = (self.slots.open(), Instant::now(), None);
         self.port.run(namespace, &mut keys, &mut |batch| submitted = Some(submit(&group, batch)));
-        Some(Pending { slots: &self.slots, group, submitted: submitted? })
+        Some(Pending { slots: &self.slots, group, sent, submitted: submitted? })
     }
 }
 
@@ -76,6 +76,7 @@ impl<C: Convert + Default + 'static> ShardPort<C> {
 pub(crate) struct Pending<'a, C: Convert = Converter> {
     slots: &'a ReplySlots<C>,
     group: Group<C>,
+    sent: Instant,
     submitted: Submitted,
 }
 
@@ -100,7 +101,7 @@ impl<C: Convert + KnowsEpoch> Pending<'_, C> {
         C: Convert<Done = Result<D, Box<FirstAttempt>>>,
     {
         debug_assert!(results.is_empty());
-        let Self { slots, group, submitted } = self;
+        let Self { slots, group, sent, submitted } = self;
         let unsent = if submitted.are_done { Vec::new() } else { group.unsent() };
         let mut called = match unsent.is_empty() {
             true => Vec::new().into_iter(),
@@ -114,7 +115,10 @@ impl<C: Convert + KnowsEpoch> Pending<'_, C> {
             let at = results.len() + failed.len();
             match outcome {
                 Some(Ok(done)) => results.push(convert(at, done)),
-                Some(Err(first)) => failed.push((at, first)),
+                Some(Err(mut first)) => {
+                    first.sent = Some(sent);
+                    failed.push((at, first));
+                }
                 None => results.push(called.next().expect("a result for each unsent request")),
             }
         });

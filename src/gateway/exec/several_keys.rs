@@ -5,27 +5,58 @@
 
 use crate::exec::context::{Context, Expiry};
 use crate::exec::port::{Pending, Submitted};
+use crate::exec::read_batches::Footprint;
 use crate::exec::simple::{Done, Simple};
+use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meshwork_client::{Error, FirstAttempt};
+use meshwork_core::transaction::step::Revision;
+use meshwork_core::value::{Kind, Version};
 use meshwork_core::wire::{ReadPurpose, Ttl};
-use std::{borrow::Borrow, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
+
+/// The state of a key, and its value if that is a string that the caller wants.
+pub(crate) type Lookup = (Revision, Option<Bytes>);
 
 impl Context<'_> {
-    /// As `get`, for several keys.
-    pub(crate) async fn get_many<K: Borrow<Bytes> + AsRef<[u8]>>(
+    /// Reads the states of keys, outside a transaction.
+    pub(crate) async fn look_up<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
         purpose: ReadPurpose,
-    ) -> Vec<Result<Option<Bytes>, Error>> {
-        if self.drafts.is_none() && self.port().is_none() {
-            return self.namespace.get_many(keys).purpose(purpose).await;
+        wants_string: bool,
+    ) -> Vec<Result<Lookup, Error>> {
+        debug_assert!(self.drafts.is_none(), "a transaction reads its drafts");
+        let requests = keys.iter().map(|key| (key.as_ref(), Simple::Lookup { purpose, wants_string }));
+        let found = |_, Done { reply, version, .. }| {
+            let revision = Revision { version, is_live: reply != Reply::Nil };
+            Ok((revision, if let Reply::Bulk(value) = reply { Some(value) } else { None }))
+        };
+        let call = async |ctx: &Context<'_>, at: usize| {
+            let (revision, value) = ctx.namespace.lookup(keys[at].as_ref(), purpose).await?;
+            ctx.account.record_value(value.as_ref().map_or(0, Bytes::len));
+            Ok((revision, value.filter(|value| wants_string && Kind::of_value(value).is_none())))
+        };
+        self.run_each(requests, found, call).await
+    }
+
+    /// Calls `see` with the state of each key, in order. The keys are read in batches, because each read also returns
+    /// the value.
+    pub(crate) async fn for_each_revision<K: AsRef<[u8]>>(
+        &self,
+        keys: &[K],
+        purpose: ReadPurpose,
+        mut see: impl FnMut(&K, Revision),
+    ) -> Result<(), Reply> {
+        let mut batches = self.batches(keys, Footprint::Value);
+        while let Some(batch) = batches.next().await {
+            for (key, found) in batch.iter().zip(self.look_up(batch, purpose, false).await) {
+                see(key, found.map_err(|error| errors::from_mesh(&error))?.0);
+            }
         }
-        let requests = keys.iter().map(|key| (key.as_ref(), Simple::Get(purpose)));
-        let value = |_, done: Done| Ok(if let Reply::Bulk(value) = done.reply { Some(value) } else { None });
-        self.run_each(requests, value, async |ctx, at| ctx.get(keys[at].borrow(), purpose).await).await
+        Ok(())
     }
 
     /// Writes each value, and deletes each key without one. The keys must be distinct. Returns the first error, after
@@ -55,7 +86,7 @@ impl Context<'_> {
         let delete = async |ctx: &Context<'_>, at: usize| {
             let outcome = Some(ctx.namespace.delete_counted(keys[at]).await?).filter(|it| it.applied);
             let (changed, acks) = outcome.map(|it| (it.current.is_some(), it.worth.acks)).unzip();
-            record(at, Done { reply: Reply::Nil, changed, acks })
+            record(at, Done { reply: Reply::Nil, changed, acks, version: Version::ZERO })
         };
         self.run_each(requests, record, delete).await
     }
@@ -76,7 +107,7 @@ impl Context<'_> {
         call: impl AsyncFn(&Context<'_>, usize) -> T,
     ) -> Vec<T> {
         let count = requests.len();
-        let keys = requests.clone().map(|(key, simple)| (key, !matches!(simple, Simple::Get(_))));
+        let keys = requests.clone().map(|(key, simple)| (key, !matches!(simple, Simple::Lookup { .. })));
         let pending = self.port().and_then(|port| {
             port.begin(self.namespace.id(), keys, |group, batch| {
                 requests.clone().for_each(|(key, simple)| _ = simple.submit(group, batch, key));

@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use meshwork_client::FirstAttempt;
 use meshwork_core::pipeline::{Convert, Group};
 use meshwork_core::scratch::Scratch;
-use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, NoOpAnswers};
+use meshwork_core::value::{Kind, Mutation, MutationOp, MutationResult, NoOpAnswers, Version};
 use meshwork_core::wire::port::PortBatch;
 use meshwork_core::wire::{self, Condition, Op, ReadPurpose, ReplyBody, Status, Ttl};
 
@@ -25,7 +25,12 @@ const SHARED_BYTES_MAX: usize = 2 << 10;
 /// The request of a simple command, without its key.
 pub(crate) enum Simple<'a> {
     /// Replies with a string, or nil.
-    Get(ReadPurpose),
+    Get,
+    /// Replies with nil or 1, and gives the key's version. `wants_string`: it replies with a string in place of 1.
+    Lookup {
+        purpose: ReadPurpose,
+        wants_string: bool,
+    },
     /// Replies `OK`, also if the key does not exist.
     Delete,
     /// Replies whether the key had a value. Nil: nothing is deleted.
@@ -53,11 +58,18 @@ pub(crate) type ParseSimple = for<'a> fn(&'a [Bytes]) -> Option<Simple<'a>>;
 #[derive(Clone, Copy)]
 pub(crate) enum Conversion {
     Get,
+    Lookup { wants_string: bool },
     Write,
     CountedDelete,
     WriteIfAbsent(fn(bool) -> Reply),
     Touch,
     Edit { to_reply: ToReply, no_ops: NoOpAnswers, is_query: bool },
+}
+
+impl Conversion {
+    fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::Lookup { .. } | Self::Edit { is_query: true, .. })
+    }
 }
 
 /// A finished command.
@@ -67,6 +79,8 @@ pub(crate) struct Done {
     pub(crate) changed: Option<bool>,
     /// The replicas that acknowledged it, if `WAIT` refers to it.
     pub(crate) acks: Option<u8>,
+    /// The version that a lookup has found.
+    pub(crate) version: Version,
 }
 
 /// The end of a request. The error is for the command's handler.
@@ -110,12 +124,27 @@ impl Convert for Converter {
 /// The reply for a result; `None` if the command's handler must take the result.
 #[inline]
 fn convert(conversion: Conversion, result: &wire::Reply<'_>, chunk: &mut BytesMut) -> Option<Done> {
-    let acks = Some(result.worth.acks);
+    // A read may need R votes (`Namespace::with_read_quorum`).
+    if result.worth.sloppy && conversion.is_read() {
+        return None;
+    }
+    let (acks, mut version) = (Some(result.worth.acks), Version::ZERO);
     let (reply, changed, acks) = match (conversion, result.status, result.body) {
         (Conversion::Get, Status::Ok, ReplyBody::Value { value, .. }) if Kind::of_value(value).is_none() => {
             (Reply::Bulk(copy_of(value, chunk)), None, None)
         }
         (Conversion::Get, Status::NotFound, _) => (Reply::Nil, None, None),
+        (Conversion::Lookup { wants_string }, Status::Ok, ReplyBody::Value { version: found, value, .. }) => {
+            version = found;
+            let is_wanted = wants_string && Kind::of_value(value).is_none();
+            (if is_wanted { Reply::Bulk(copy_of(value, chunk)) } else { Reply::Integer(1) }, None, None)
+        }
+        (Conversion::Lookup { .. }, Status::NotFound, body) => {
+            if let ReplyBody::Written { version: found } = body {
+                version = found;
+            }
+            (Reply::Nil, None, None)
+        }
         (Conversion::Write, Status::Ok, _) => (Reply::OK, Some(true), acks),
         (Conversion::CountedDelete, Status::Ok, ReplyBody::Value { value, .. }) => {
             let had_value = MutationResult::decode(value)? == MutationResult::Number(1);
@@ -133,7 +162,7 @@ fn convert(conversion: Conversion, result: &wire::Reply<'_>, chunk: &mut BytesMu
         }
         _ => return None,
     };
-    Some(Done { reply, changed, acks })
+    Some(Done { reply, changed, acks, version })
 }
 
 /// A copy that shares a buffer with other short values.
@@ -154,9 +183,14 @@ impl Simple<'_> {
     #[inline]
     pub(crate) fn submit(self, group: &Group<Converter>, batch: &mut dyn PortBatch, key: &[u8]) -> bool {
         let encoded;
-        let purpose = if let Self::Get(purpose) = self { purpose } else { ReadPurpose::Exact };
+        let purpose = match self {
+            Self::Get => ReadPurpose::Cache,
+            Self::Lookup { purpose, .. } => purpose,
+            _ => ReadPurpose::Exact,
+        };
         let (op, conversion) = match self {
-            Self::Get(_) => (Op::Get, Conversion::Get),
+            Self::Get => (Op::Get, Conversion::Get),
+            Self::Lookup { wants_string, .. } => (Op::Get, Conversion::Lookup { wants_string }),
             Self::Delete => (Op::Delete { condition: Condition::Always }, Conversion::Write),
             Self::CountedDelete => (Op::Delete { condition: Condition::COUNTED }, Conversion::CountedDelete),
             Self::Put { value, ttl } => (Op::Put { value, ttl, condition: Condition::Always }, Conversion::Write),

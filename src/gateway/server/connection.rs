@@ -414,9 +414,10 @@ impl Connection {
                     let stopping = self.shared.stopping.subscribe();
                     let (protocol, most, Shared { locks, blocked, .. }) =
                         (self.protocol, self.read_ahead_max(), &*self.shared);
-                    let (namespace, acks, account) = (&self.namespace, &self.acks, &*self.account);
+                    let reader = (!command.writes).then(|| self.namespace.with_read_quorum());
+                    let (acks, account) = (&self.acks, &*self.account);
                     let ctx = Context {
-                        namespace,
+                        namespace: reader.as_ref().unwrap_or(&self.namespace),
                         drafts: None,
                         shard_port: None,
                         locks,
@@ -717,7 +718,10 @@ impl Connection {
             }
             ConnectionCommand::Watch if self.queue.is_some() => Reply::err("WATCH inside MULTI is not allowed"),
             ConnectionCommand::Watch => {
-                self.watches.add(&self.account, self.database, &self.namespace, arguments).await
+                let mut watches = std::mem::take(&mut self.watches);
+                let reply = Box::pin(watches.add(&self.ctx(), self.database, arguments)).await;
+                self.watches = watches;
+                reply
             }
             ConnectionCommand::Wait => Box::pin(self.wait(arguments)).await,
             ConnectionCommand::WaitAof => Box::pin(self.wait_aof(arguments)).await,

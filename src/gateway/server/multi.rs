@@ -2,15 +2,14 @@
 
 use crate::commands::row::Request;
 use crate::exec::buffer_budget::SMALL;
-use crate::exec::read_batches::{Batches, Footprint};
-use crate::exec::reply_budget::Account;
-use crate::resp::errors;
+use crate::exec::context::Context;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
-use futures_util::future::join_all;
-use meshwork_client::Namespace;
+use meshwork_core::limits::CLOCK_OFFSET_MAX;
 use meshwork_core::time::Wall;
+use meshwork_core::transaction::step::Revision;
 use meshwork_core::value::Version;
+use meshwork_core::wire::ReadPurpose;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most bytes of the commands between `MULTI` and `EXEC`.
@@ -18,7 +17,7 @@ const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// The memory of an argument in addition to its bytes.
 const ARGUMENT_BYTES: usize = size_of::<Bytes>();
 /// The memory of a watched key in addition to its bytes.
-const WATCHED_BYTES: usize = 128;
+const WATCHED_BYTES: usize = 160;
 /// The most keys that one client may watch.
 const WATCHED_MAX: usize = 10_000;
 
@@ -79,34 +78,45 @@ pub(crate) struct Watches(BTreeMap<(usize, Bytes), Watched>, usize);
 pub(crate) struct Watched {
     /// A missing key has no version.
     pub(crate) version: Option<Version>,
+    /// The version of a missing key's tombstone, or `ZERO`. `None` in a forwarded job.
+    pub(crate) tombstone: Option<Version>,
     /// The mesh's time.
     pub(crate) since: Wall,
 }
 
+impl Watched {
+    /// Whether a missing key has been written since `WATCH`, if it has `version` now.
+    ///
+    /// Some misses name no tombstone, as those of nodes of 0.1.4. An old one would then abort every `EXEC`.
+    pub(crate) fn is_older_than(&self, version: Version) -> bool {
+        self.tombstone
+            .is_some_and(|tombstone| version > tombstone && version.hlc.wall() + CLOCK_OFFSET_MAX >= self.since)
+    }
+}
+
 impl Watches {
     /// `WATCH`. A key that is watched already keeps the version that the client saw first.
-    pub(crate) async fn add(
-        &mut self,
-        account: &Account,
-        database: usize,
-        namespace: &Namespace,
-        keys: &[Bytes],
-    ) -> Reply {
+    pub(crate) async fn add(&mut self, ctx: &Context<'_>, database: usize, keys: &[Bytes]) -> Reply {
         let mut new = BTreeSet::new();
         for key in keys {
             let is_new = !self.0.contains_key(&(database, key.clone())) && new.insert(key);
             if is_new && self.0.len() + new.len() > WATCHED_MAX {
                 return Reply::err(format_args!("a client may watch {WATCHED_MAX} keys: watch fewer"));
             }
-            account.tick().await;
+            ctx.account.tick().await;
         }
         let new: Vec<&Bytes> = new.into_iter().collect();
-        let since = Wall(0) + namespace.now();
-        let versions = match versions(account, namespace, &new).await {
-            Ok(versions) => versions,
-            Err(refused) => return refused,
+        let (since, mut watched) = (Wall(0) + ctx.namespace.now(), Vec::with_capacity(new.len()));
+        let see = |_: &&Bytes, Revision { version, is_live }| {
+            watched.push(Watched {
+                version: is_live.then_some(version),
+                tombstone: (!is_live).then_some(version),
+                since,
+            });
         };
-        let watched = versions.into_iter().map(|version| Watched { version, since });
+        if let Err(refused) = ctx.for_each_revision(&new, ReadPurpose::Exact, see).await {
+            return refused;
+        }
         self.1 += new.iter().map(|key| key.len()).sum::<usize>();
         // Copy the keys, so that they do not pin the receive buffer.
         self.0.extend(new.into_iter().map(|key| (database, Bytes::copy_from_slice(key))).zip(watched));
@@ -143,16 +153,4 @@ impl FromIterator<(usize, Bytes, Watched)> for Watches {
         let bytes = keys.keys().map(|(_, key)| key.len()).sum();
         Self(keys, bytes)
     }
-}
-
-/// The versions that keys have now.
-async fn versions(account: &Account, namespace: &Namespace, keys: &[&Bytes]) -> Result<Vec<Option<Version>>, Reply> {
-    // Reading a version also reads the value, so the reads are batched.
-    let (mut batches, mut versions) = (Batches::new(account, namespace, keys, Footprint::Value), Vec::new());
-    while let Some(batch) = batches.next().await {
-        for entry in join_all(batch.iter().map(|key| namespace.get_entry(key).into_future())).await {
-            versions.push(entry.map_err(|error| errors::from_mesh(&error))?.map(|entry| entry.version));
-        }
-    }
-    Ok(versions)
 }

@@ -13,9 +13,11 @@ use crate::exec::read_batches::{self, ELEMENT_BYTES, Footprint, Sizes};
 use crate::exec::reply_budget::Reservation;
 use crate::resp::reply::Reply;
 use crate::server::port;
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 use futures_util::future::join_all;
 use meshwork_core::pipeline::{Access, Order, SLOTS_MAX};
+use meshwork_core::wire::ReadPurpose;
 use std::cell::RefCell;
 use std::hash::BuildHasher;
 
@@ -134,19 +136,30 @@ fn memory_of(sizes: &mut Sizes<'_>, request: &Request) -> usize {
 }
 
 /// Runs one command on keys.
-pub(super) fn run_command<'a>(
-    ctx: &'a Context<'a>,
-    (command, arguments): &'a Request,
-) -> impl Future<Output = Reply> + 'a {
+pub(super) async fn run_command(ctx: &Context<'_>, (command, arguments): &Request) -> Reply {
     let Handler::Key(handler) = command.handler else { unreachable!("only commands on keys come here") };
-    run::run_command(ctx, handler, arguments)
+    // A Redis client cannot see that a reply is sloppy. Writes stay available, also those that read first.
+    let reader = (!command.writes).then(|| ctx.namespace.with_read_quorum());
+    let ctx = &Context { namespace: reader.as_ref().unwrap_or(ctx.namespace), ..*ctx };
+    if !command.writes && command.needs_version_check(arguments) {
+        return Box::pin(read_at_one_moment(ctx, command.keys_of(arguments).collect(), handler, arguments)).await;
+    }
+    run::run_command(ctx, handler, arguments).await
+}
+
+/// Runs a command that reads several keys.
+async fn read_at_one_moment(ctx: &Context<'_>, keys: Vec<&Bytes>, handler: KeyCommand, arguments: &[Bytes]) -> Reply {
+    let read = async || {
+        let before = ctx.revision_hash(&keys, ReadPurpose::Exact).await?;
+        Ok((run::run_command(ctx, handler, arguments).await, before))
+    };
+    ctx.at_one_moment(&keys, ReadPurpose::Exact, read).await.unwrap_or_else(|refused| refused)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::commands::table::find;
-    use bytes::Bytes;
 
     fn requests(lines: &[&str]) -> Vec<Request> {
         let request = |line: &&str| {
@@ -163,8 +176,9 @@ mod tests {
             (&["SET a 1", "GET b", "GET a"], 2),
             (&["GET a", "SET a 1"], 1),
             (&["SET a 1", "SET a 2"], 1),
-            (&["MSET a 1 b 2", "MSET c 1 c 2", "MSET 1 1", "MSET b 3"], 3),
-            (&["MSET a 1 b 2", "SET newest b"], 1),
+            (&["MSET a 1", "MSET b 1", "MSET a 3"], 2),
+            (&["MSET a 1", "MSET b 1 c 2"], 1),
+            (&["MSET a 1", "SET newest a"], 1),
             (&["GET a", "PING", "GET b"], 1),
             (&["GET a", "HGET b f", "TTL a", "SET c 1"], 3),
             (&["GET a", "SET b 1 EX 9", "GET c", "SETEX d 9 NX", "SET e NX", "HGET f f"], 5),

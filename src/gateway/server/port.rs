@@ -25,10 +25,10 @@ const CLOCK_EVERY: usize = 16;
 const SHORT_BYTES: usize = 4 << 10;
 
 /// The first requests that `run` may take without a check of their order, if the keys have one owner. Each command
-/// then usually ends before the next begins.
+/// then usually ends before the next begins. The first one may be a delete whose transaction has failed.
 #[inline]
 pub(super) fn sequential<'a>(ctx: &Context<'_>, port: &ShardPort, requests: &'a [Request]) -> Option<&'a [Request]> {
-    let count = || requests.iter().take(SOLE_GROUP_MAX).take_while(|request| is_data(request)).count();
+    let count = || requests.iter().take(SOLE_GROUP_MAX).take_while(|request| is_data(request)).count().max(1);
     port.has_sole_owners(ctx.namespace.id()).then(|| &requests[..count()])
 }
 

@@ -207,6 +207,11 @@ fn render_namespace_key(key: &str) -> String {
             word(&defaults.reads),
             "With `leased`, an owner with many reads [answers them alone](../operate/namespaces.md#leased-reads). With `quorum`, each read collects `r` votes.".into(),
         ),
+        "stale_reads" => (
+            "boolean",
+            "`false`".into(),
+            "With `true`, a Redis read without `r` votes [answers from the reachable copies](../operate/namespaces.md#stale-reads), instead of failing.".into(),
+        ),
         "trim_acked" => (
             "boolean",
             "`false`".into(),

@@ -148,8 +148,10 @@ mod tests {
                 let kept = std::fs::read_dir(dir.path())
                     .unwrap()
                     .flatten()
-                    .find(|entry| entry.file_name().to_string_lossy().starts_with("mesh.meta.damaged-"));
-                assert_eq!(std::fs::read(kept.unwrap().path()).unwrap(), bytes, "for whoever wants to look");
+                    .find(|entry| entry.file_name().to_string_lossy().starts_with("mesh.meta.damaged-"))
+                    .unwrap();
+                assert_eq!(std::fs::read(kept.path()).unwrap(), bytes, "for whoever wants to look");
+                std::fs::remove_file(kept.path()).unwrap();
             }
         }
     }

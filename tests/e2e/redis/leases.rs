@@ -76,6 +76,30 @@ fn every_node_reads_the_last_write_through_a_pause_and_a_crash() {
 }
 
 #[test]
+fn a_read_without_a_lease_or_a_quorum_fails_unless_the_namespace_allows_stale_reads() {
+    let mut mesh = mesh();
+    let mut client = Client::connect(port(&mesh.nodes[0]));
+    mesh.admin(&["namespace", "create", "db1", "--stale-reads", "true"]).done();
+    for database in ["SELECT 1", "SELECT 0"] {
+        client.ask_until(database, "+OK");
+        client.ask_until("SET text old", "+OK");
+        client.ask_until("HSET hash field old", ":");
+    }
+    [1, 2].into_iter().for_each(|node| mesh.kill(node));
+    client.ask_until("GET text", "-UNAVAILABLE");
+    let reads = ["GET text", "MGET text none", "HGET hash field", "EXISTS text"];
+    for read in reads.into_iter().chain(["XREAD STREAMS stream 0"]) {
+        // A query that waits for a dead owner first ends as `-TIMEOUT`.
+        let reply = client.ask(read);
+        assert!(reply.starts_with("-UNAVAILABLE") || reply.starts_with("-TIMEOUT"), "{read}: {reply}");
+    }
+    assert_eq!(client.ask("SELECT 1"), "+OK");
+    for (read, reply) in reads.into_iter().zip(["old", "[old nil]", "old", ":1"]) {
+        client.ask_until(read, reply);
+    }
+}
+
+#[test]
 fn the_rust_client_gets_leased_reads_until_the_setting_ends_them() {
     let mesh = mesh();
     let builder = meshwork_client::Mesh::builder().seeds(mesh.seeds().split(','));

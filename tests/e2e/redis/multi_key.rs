@@ -256,6 +256,14 @@ fn a_transaction_runs_only_if_no_watched_key_has_changed() {
         assert!(!other.ask(change).starts_with('-'), "{change}");
         talk(&mut client, &[("EXEC", "nil"), ("EXISTS done", ":0")]);
     }
+    // The first round watches a key that has never existed, and the second one its tombstone.
+    for _ in 0..2 {
+        talk(&mut client, &[("WATCH lock", "+OK"), ("MULTI", "+OK"), ("SET done yes", "+QUEUED")]);
+        talk(&mut other, &[("SET lock mine", "+OK"), ("DEL lock", ":1")]);
+        talk(&mut client, &[("EXEC", "nil"), ("EXISTS done", ":0")]);
+    }
+    talk(&mut client, &[("WATCH lock", "+OK"), ("MULTI", "+OK"), ("SET done yes", "+QUEUED")]);
+    talk(&mut client, &[("EXEC", "[+OK]")]);
     talk(
         &mut client,
         &[
@@ -437,4 +445,15 @@ fn a_command_may_name_more_keys_than_may_be_written_at_once() {
     let keys: Vec<String> = (0..KEYS).map(|key| format!("many:{key}")).collect();
     assert_eq!(client.ask(&format!("MSET {} x", keys.join(" x "))), "+OK");
     assert_eq!(client.ask(&format!("DEL {}", keys.join(" "))), format!(":{KEYS}"));
+}
+
+#[test]
+fn a_single_node_answers_a_delete_whose_transaction_fails() {
+    let home = tempfile::tempdir().expect("a temporary folder");
+    let (_dev, address) = super::mesh_of(home.path(), 1);
+    let mut client = Client::connect(&address).expect("the mesh listens");
+    talk(&mut client, &[("MSET a 1 b 2", "+OK")]);
+    let reply = client.ask(&format!("DEL a {}", "k".repeat(100_000)));
+    assert!(reply.starts_with("-TOOLARGE"), "{reply:.100}");
+    talk(&mut client, &[("DEL a b c", ":2")]);
 }

@@ -65,6 +65,26 @@ fn racing_increments_at_all_nodes_get_each_number_once() {
 }
 
 #[test]
+fn a_plain_write_keeps_its_version_if_the_intents_that_it_meets_abort() {
+    let (mut rig, ..) = counter(3);
+    rig.set_fate(|_, _, message| match message {
+        PeerMessage::Replicate { .. } => Fate::Hold,
+        message if is_prepare(message) => Fate::Drop,
+        _ => Fate::Deliver,
+    });
+    let write = rig.ask(0, &Call::put("new", "40"));
+    rig.run_for(Duration::from_millis(5));
+    let edits = [1, 2].map(|node| rig.ask(node, &add("new", 1)));
+    rig.run_for(Duration::from_millis(5));
+    rig.clear_fate();
+    rig.release();
+    assert_eq!(rig.wait(write).status, Status::Ok);
+    assert_eq!(edits.map(|edit| number(&rig.wait(edit))).iter().sum::<i64>(), 41 + 42);
+    assert_eq!(rig.stats(0).restamps, 0);
+    assert_at_rest(&mut rig);
+}
+
+#[test]
 fn one_of_several_deletes_counts_the_value() {
     let (mut rig, ..) = counter(5);
     let counts = race(&mut rig, &Call::delete("visits").when(Condition::COUNTED), 2);

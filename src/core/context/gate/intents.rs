@@ -3,7 +3,8 @@
 //!
 //! | request at an intent | does |
 //! |---|---|
-//! | plain write, listing, draft | passes |
+//! | copy of a plain write that the effect would replace | waits for the outcome (`acceptor::waits`) |
+//! | any other plain write, listing, draft | passes |
 //! | edit that uses the commit | waits in its key's turn |
 //! | any other | waits for the outcome, and is refused after 250 ms |
 //!
@@ -107,6 +108,14 @@ impl WriteIntents {
         self.get(hash).is_some_and(|intent| intent.is_blocking)
     }
 
+    /// The version of a blocking effect that would replace a write of `version`, although its attempt has not read it.
+    #[inline]
+    pub(crate) fn effect_above(&self, key: &KeyRef<'_>, version: Version) -> Option<Version> {
+        let has_missed = |it: &&WriteIntent| it.is_blocking && version > it.base && it.key_ref(key.hash) == *key;
+        let effect = self.get(key.hash).filter(has_missed)?.effect.as_ref()?;
+        (version < effect.version).then_some(effect.version)
+    }
+
     /// All of them, in no useful order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (KeyHash, &WriteIntent)> {
         self.intents.iter().map(|(hash, (intent, _))| (hash, intent))
@@ -178,8 +187,8 @@ impl Context {
         outcome
     }
 
-    /// Stores a client's write of another coordinator. It passes an intent. But if the effect would replace it, the
-    /// write is no vote: the attempt has not seen it, so it needs a higher version.
+    /// Stores a client's write of another coordinator. If an effect would replace it, it has waited for that outcome
+    /// in vain. The write is no vote then, and needs a higher version.
     #[inline]
     pub(crate) fn accept_write(
         &mut self,
@@ -189,11 +198,8 @@ impl Context {
         sent_at: Hlc,
     ) -> Replicated {
         let outcome = self.accept(slot, key, entry, Source::Current(sent_at));
-        let intent = self.intents.get(key.hash).filter(|intent| intent.is_blocking && entry.version > intent.base);
-        match intent.filter(|intent| intent.key_ref(key.hash) == *key).and_then(|intent| intent.effect.as_ref()) {
-            Some(effect) if outcome == Replicated::Applied && entry.version < effect.version => {
-                Replicated::Superseded { version: effect.version, hold_until: None }
-            }
+        match self.intents.effect_above(key, entry.version) {
+            Some(version) if outcome == Replicated::Applied => Replicated::Superseded { version, hold_until: None },
             _ => outcome,
         }
     }

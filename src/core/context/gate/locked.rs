@@ -2,8 +2,8 @@
 //!
 //! | request at a locked key | waits | and then |
 //! |---|---|---|
-//! | read, plain write | 40 ms | passes the lock |
-//! | edit, conditional write, validation | 100 ms | is refused, and its sender repeats it |
+//! | read, plain write | 40 ms | is refused, and its sender repeats it |
+//! | edit, conditional write, validation | 100 ms | the same |
 //! | lock, of an older transaction or one without other locks | 100 ms | gets `Conflict` |
 //! | any other lock | no | gets `Conflict` |
 
@@ -22,7 +22,7 @@ use crate::wire::peer::KeyRef;
 use bytes::BytesMut;
 use std::time::Duration;
 
-/// A plain request passes a lock after this time. It is below the soft timeout of a read, so no breaker opens.
+/// A plain request is refused after this time. It is below the soft timeout of a read, so no breaker opens.
 pub(crate) const PLAIN_WAIT: Duration = Duration::from_millis(40);
 /// An edit or a lock request is refused after this time. It is below the soft timeout of a forwarded write.
 const EDIT_WAIT: Duration = Duration::from_millis(100);
@@ -93,8 +93,7 @@ impl Context {
         let (sender, encode) = waiting(self.now.mono, origin, classified.request);
         match class {
             _ if self.wait_at_lock(classified.hash, class, sender, encode) => LockPassage::Waits,
-            Class::Plain => LockPassage::Passes,
-            Class::Edit => LockPassage::Refused { is_lock: false },
+            Class::Plain | Class::Edit => LockPassage::Refused { is_lock: false },
             Class::Lock(_) => LockPassage::Refused { is_lock: true },
         }
     }

@@ -20,9 +20,9 @@ pub(crate) const LOCK_BYTES: u64 = 2 * size_of::<Lock>() as u64;
 /// The kinds of waiting requests, in the order in which they resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// A read or an unconditional write. It passes the lock when it has waited too long.
+    /// A read or an unconditional write.
     Plain,
-    /// A write that depends on the value, or the validation of a read. It never passes.
+    /// A write that depends on the value, or the validation of a read.
     Edit,
     /// A request for the lock.
     Lock(TransactionId),
@@ -48,7 +48,7 @@ enum Release {
 #[derive(Debug)]
 struct Lock {
     id: TransactionId,
-    /// The node that placed the lock, or writes its effect. Its plain messages pass, because it obeys the lock itself.
+    /// The node that placed the lock, or writes its effect. Its writes pass, because it obeys the lock itself.
     decider: NodeId,
     ends: Mono,
     /// `ends` before the last renewal.

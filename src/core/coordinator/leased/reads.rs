@@ -27,7 +27,7 @@ use crate::wire::lease::LeaseScope;
 use crate::wire::peer::ReplicaState;
 use std::time::Duration;
 
-/// A slower read confirms nothing, because it may have passed a lock.
+/// A slower read confirms nothing, because it may have passed a lock at a node of 0.1.4.
 const CONFIRMS_WITHIN: Duration = Duration::from_millis(30);
 const _: () = assert!(CONFIRMS_WITHIN.as_millis() + 5 < PLAIN_WAIT.as_millis());
 

@@ -65,12 +65,6 @@ impl Coordinator {
         let found = held.as_ref().filter(|entry| entry.is_live(wall));
         let hit = found.is_some();
         match found {
-            // Include the version of the tombstone or expired value: two owners without a value agree only if these are
-            // equal.
-            None => {
-                let body = held.map_or(ReplyBody::Empty, |entry| ReplyBody::Written { version: entry.version });
-                deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::NotFound) }, out);
-            }
             Some(entry) if digest => {
                 let body = ReplyBody::Written { version: entry.version };
                 deliver(origin, Reply { worth: quorum_info, body, ..Reply::status(0, Status::Ok) }, out);
@@ -79,7 +73,8 @@ impl Coordinator {
                 cx.stats.gets += 1;
                 return answer_large(cx, origin, (slot, &key), request.options, quorum_info, out);
             }
-            Some(_) => drop(deliver_read(origin, found, wall, quorum_info, out)),
+            // Two owners without a value agree only if the versions of their tombstones are equal.
+            _ => drop(deliver_read(origin, held.as_ref(), wall, quorum_info, out)),
         }
         if digest {
             cx.stats.replica_reads += 1;

@@ -21,7 +21,7 @@ use super::large::{answer_large, catch_up, holder_ahead, is_being_joined};
 use super::leased::holders::delays_decision;
 use super::local::votes::count_carried;
 use super::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
-use super::reply::{CowEntry, answer_failure, answer_read, count_lookup, deliver_read};
+use super::reply::{CowEntry, answer_failure, answer_read, count_lookup, deliver, deliver_read, locked_reply};
 use super::request::{ConditionalWrite, Refused, RequestKey, Task};
 use super::{Coordinator, timeouts};
 use crate::context::incomplete::Loss;
@@ -62,6 +62,8 @@ pub(super) enum ReadStep<'a> {
     Fail {
         have: u8,
     },
+    /// A copy is still locked after the wait there. The caller repeats the read.
+    Locked,
     /// The caller has its reply. The entry is there if a replica needs repair.
     Answered(Option<OwnedEntry>),
     /// The read has this result.
@@ -227,6 +229,7 @@ impl Coordinator {
         let Task { origin, ref subject, .. } = read.task;
         match last {
             ReadStep::Wait | ReadStep::Answered(None) => {}
+            ReadStep::Locked => deliver(origin, locked_reply(false), out),
             ReadStep::Answered(Some(entry)) => self.repair(cx, subject, &read.votes, &entry.as_entry(), out),
             ReadStep::Fail { have } => {
                 // The missing vote may be that of an owner which decides on the key first. An effect must keep its

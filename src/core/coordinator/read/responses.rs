@@ -100,6 +100,13 @@ impl Read {
             self.on_refusal(vote.from, *refusal);
         }
         let is_counted = self.votes.record(at, answer);
+        // The other copies may lack the transaction, and a sloppy read would answer from them.
+        if is_counted
+            && matches!(found, Found::Refused(Refusal::Locked))
+            && self.conditional.as_ref().is_none_or(|conditional| conditional.change.is_query())
+        {
+            return ReadStep::Locked;
+        }
         match (self.fetching, found) {
             (Some((_, holder)), _) if holder != at => ReadStep::Wait,
             (Some(_), _) if is_skewed && !matches!(found, Found::Digest { .. }) => self.on_fetch_lost(cx, id, out),

@@ -5,6 +5,7 @@ use super::mutations::{add, include, push};
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::schedules::{MILLI, put, value};
 use crate::{
+    limits::WRITE_SOFT_TIMEOUT,
     namespace::Namespace,
     wire::{
         client::{Condition, Status, Ttl},
@@ -70,8 +71,8 @@ fn an_acknowledged_delete_or_write_is_not_undone_by_a_change_of_the_value_before
 }
 
 /// The second owner coordinates `plain`, and the first one reads it elsewhere and decides on `change`. Only then does
-/// the first owner get its copy, and its `Superseded` arrives before the third owner's `Applied`.
-fn overtake(rig: &mut Rig, plain: &Call, change: &Call) {
+/// the first owner get its copy, and its `Superseded` arrives before the third owner's `Applied`: after `delay`.
+fn overtake(rig: &mut Rig, plain: &Call, change: &Call, delay: Duration) {
     let &[decider, coordinator, third] = &rig.owners(plain)[..] else { panic!("three owners") };
     let vote = Rc::new(Cell::new(None));
     let taken = Rc::clone(&vote);
@@ -87,6 +88,7 @@ fn overtake(rig: &mut Rig, plain: &Call, change: &Call) {
     let written = rig.ask(coordinator, plain);
     rig.run_for(MILLI * 5);
     assert_eq!(rig.call(decider, change).status, Status::Ok);
+    rig.run_for(delay);
     rig.clear_fate();
     rig.release();
     rig.run_for(MILLI * 5);
@@ -107,10 +109,12 @@ fn a_plain_write_does_not_undo_the_change_that_has_read_it() {
         (put("41"), add("k", 1), "42"),
     ];
     for (plain, change, expected) in cases {
-        let mut rig = after(&put("7"));
-        overtake(&mut rig, &plain, &change);
-        for node in 0..3 {
-            assert_eq!(value(&rig.call(node, &Call::get("k"))), Some(expected), "{plain:?}, {change:?}");
+        for delay in [Duration::ZERO, WRITE_SOFT_TIMEOUT] {
+            let mut rig = after(&put("7"));
+            overtake(&mut rig, &plain, &change, delay);
+            for node in 0..3 {
+                assert_eq!(value(&rig.call(node, &Call::get("k"))), Some(expected), "{plain:?}, {change:?}, {delay:?}");
+            }
         }
     }
 }

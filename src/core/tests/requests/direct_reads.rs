@@ -35,9 +35,9 @@ fn a_get_of_a_foreign_key_takes_one_round_trip_and_counts_once() {
     assert_written(&rig.call(owners[0], &put("v").w(3)));
     let (hit, took) = timed(&mut rig, others[0], &get());
     assert_eq!((value(&hit), hit.worth.acks, took), (Some("v"), 2, ROUND_TRIP));
-    assert_written(&rig.call(owners[0], &Call::delete("k").w(3)));
+    let tombstone = rig.call(owners[0], &Call::delete("k").w(3)).version.expect("a delete has a version");
     let (deleted, took) = timed(&mut rig, others[0], &get());
-    assert_eq!((deleted.status, deleted.version, took), (Status::NotFound, None, ROUND_TRIP));
+    assert_eq!((deleted.status, deleted.version, took), (Status::NotFound, Some(tombstone), ROUND_TRIP));
     let sums = (0..5)
         .map(|node| rig.stats(node))
         .fold([0; 3], |sums, it| [sums[0] + it.gets, sums[1] + it.hits, sums[2] + it.in_flight]);

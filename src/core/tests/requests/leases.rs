@@ -5,7 +5,7 @@
 
 use super::carried_votes::number;
 use super::mutations::{add, edit, include};
-use crate::id::TransactionId;
+use crate::id::{NamespaceId, TransactionId};
 use crate::limits::LEASE;
 use crate::namespace::{Namespace, Reads};
 use crate::testing::rig::node_id;
@@ -17,7 +17,7 @@ use crate::transaction::step::{LockRequest, Step};
 use crate::value::{Body, Entry, Hlc, Kind, MutationOp, Query, Version};
 use crate::wire::client::{Condition, Status};
 use crate::wire::lease::LeaseMessage;
-use crate::wire::peer::{KeyRef, PeerMessage, ReplicaState};
+use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -353,15 +353,30 @@ fn a_first_grant_waits_for_an_edit_that_the_forwarding_owner_may_acknowledge() {
 fn a_superseded_effect_waits_until_the_holder_has_the_newer_write() {
     let owners = written().owners(&get("k"));
     let mut rig = held_by(&[owners[2]]);
+    let seen = Rc::new(Cell::new(None));
+    let sees = Rc::clone(&seen);
+    rig.set_fate(move |_, _, message| {
+        if let PeerMessage::Replicate { header, key, .. } = message {
+            sees.set(Some((*header, key.hash)));
+        }
+        Fate::Deliver
+    });
     assert_written(&rig.call(owners[0], &put("1")));
     let mut sender = Sender::within(&mut rig, owners[0], SPACE);
     sender.add(&mut rig, "k", 10);
     sender.add(&mut rig, "other", 10);
     let mut commit = sender.begin_commit(&rig);
-    commit.run_until(&mut rig, "write");
+    commit.run_until(&mut rig, "log");
     hide_writes(&mut rig, owners[2]);
-    rig.ask(owners[0], &put("passes the lock"));
-    rig.run_for(MILLI * 60);
+    // The copy of a write that has timed out passes the lock.
+    rig.run_for(MILLI * 5);
+    let (header, hash) = seen.get().expect("the first write had copies");
+    let (hlc, key) = (Hlc::at(rig.wall(owners[0])), KeyRef { namespace: NamespaceId::of(SPACE), hash, key: b"k" });
+    let version = Version { hlc, ..Version::ZERO };
+    let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"newer") };
+    let (header, kind) = (Header { hlc, ..header }, ReplicationKind::Client);
+    rig.inject(owners[1], owners[0], &PeerMessage::Replicate { id: 1, header, key, entry, fallback_for: None, kind });
+    rig.run_for(MILLI * 560);
     assert_committed(commit.finish(&mut rig));
     rig.run_for(MILLI);
     assert_eq!(local(&mut rig, owners[2]), None);

@@ -5,6 +5,7 @@ use super::{locks_and_logs, read, rig};
 use crate::testing::{Call, Rig};
 use crate::tests::requests::mutations::{answered, include};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
+use crate::transaction::step::{KeyState, Revision, Step};
 use crate::transaction::{Access, LEASE, Limits, Verdict};
 use crate::value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Query};
 use crate::wire::client::{Status, Ttl};
@@ -116,7 +117,11 @@ fn the_parts_of_an_effect_show_together() {
     insert(&mut rig, &mut sender, 0..35);
     let mut commit = sender.begin_commit(&rig);
     commit.run_until(&mut rig, "write");
-    assert_eq!(rig.call(B, &Call::get("set").r(3)).status, Status::NotFound);
+    for node in 0..3 {
+        let peeked = rig.call(node, &Call::step("set", &Step::Peek { wants_value: true }.encode()));
+        let state = KeyState::decode(peeked.value.as_deref().expect("a state")).expect("a node has encoded it");
+        assert_eq!(state.revision, Some(Revision::default()));
+    }
     assert_committed(commit.finish(&mut rig));
     assert_eq!(
         sender.take_sent().join(", "),

@@ -67,22 +67,36 @@ fn plain_reads_and_edits_wait_for_the_effect() {
 }
 
 #[test]
-fn plain_requests_pass_a_lock_after_a_wait() {
+fn no_plain_request_passes_a_lock() {
     let mut rig = locked();
     for node in [A, B, C] {
-        for call in [Call::get("k"), Call::delete("k"), Call::put("k", "2")] {
-            let ticket = rig.ask(node, &call);
-            rig.run_for(MILLI * 30);
-            assert_eq!(rig.reply(ticket), None, "{call:?}");
-            rig.run_for(MILLI * 70);
-            assert_eq!(rig.reply(ticket).map(|answer| answer.status), Some(Status::Ok), "{call:?} at {node}");
-        }
+        assert_eq!(rig.call(node, &Call::get("k")).status, LOCKED, "at {node}");
     }
     assert_eq!(locks_and_logs(&mut rig), (2, 0));
+
+    // The owner without the lock stores a write, but gets no second vote while the lock lasts.
+    let writes = [A, B, C].map(|node| rig.ask(node, &Call::put("k", "2")));
+    rig.run_for(MILLI * 300);
+    let mut statuses = Vec::from_iter(writes.map(|ticket| rig.reply(ticket).map(|answer| answer.status)));
+    let waiting = writes[statuses.iter().position(Option::is_none).expect("a write waits")];
+    statuses.retain(Option::is_some);
+    assert_eq!(statuses, [Some(LOCKED); 2]);
+    rig.call(A, &unlock(HOLDER));
+    assert_written(&rig.wait(waiting));
 }
 
 #[test]
-fn a_plain_write_that_passes_a_lock_counts_as_later() {
+fn no_fallback_takes_a_write_in_place_of_a_locked_owner() {
+    let mut rig = Rig::new(RigConfig { nodes: 5, ..RigConfig::default() });
+    write_and_lock(&mut rig, &Call::put("k", "1"));
+    for owner in rig.owners(&Call::get("k")) {
+        let status = rig.call(owner, &Call::put("k", "2")).status;
+        assert!([LOCKED, Status::Unknown].contains(&status), "{status:?} at {owner}");
+    }
+}
+
+#[test]
+fn a_plain_write_that_waits_at_a_lock_counts_as_later() {
     let mut rig = rig();
     for (node, is_there) in [(A, false), (B, false), (C, false), (A, true), (B, true), (C, true)] {
         let [a, b] = ["a", "b"].map(|key| format!("{key} {node} {is_there}"));
@@ -94,8 +108,11 @@ fn a_plain_write_that_passes_a_lock_counts_as_later() {
         sender.add(&mut rig, &b, 10);
         let mut commit = sender.begin_commit(&rig);
         commit.run_until(&mut rig, "log");
-        assert_written(&rig.call(node, &Call::put(&a, "plain")));
+        let write = rig.ask(node, &Call::put(&a, "plain"));
+        rig.run_for(MILLI * 10);
         assert_committed(commit.finish(&mut rig));
+        assert_written(&rig.wait(write));
+        rig.run_for(MILLI);
         assert_eq!(locks_and_logs(&mut rig), (0, 0));
         assert_eq!(read(&mut rig, &[&a, &b]), "plain 10", "{a}");
     }
@@ -117,6 +134,7 @@ fn edits_and_validations_are_refused_as_not_applied() {
             assert_eq!((answer.status, answer.maybe_applied), (LOCKED, false), "{ticket:?} at {node}");
         }
     }
+    rig.call(A, &unlock(HOLDER));
     assert_eq!(read(&mut rig, &["k"]), "1");
 }
 
@@ -174,10 +192,12 @@ fn a_restarted_lock_request_needs_as_many_copies_as_before() {
     let mut rig = rig();
     let decider = rig.owners(&Call::get("k"))[0];
     rig.set_fate(move |_, to, _| if to == decider { Fate::Hold } else { Fate::Deliver });
+    // An earlier edit that writes before the lock's votes arrive restarts the request.
+    rig.ask(decider, &add("k", 1).w(1));
+    rig.run_for(MILLI);
     // With R = 1 a lock must cover all three copies.
     let ticket = rig.ask(decider, &lock(HOLDER, false).strict().r(1));
-    // A write that passes the lock before its votes arrive restarts the request.
-    assert_written(&rig.call(decider, &Call::put("k", "1").w(1)));
+    rig.run_for(MILLI);
     rig.set_fate(|_, _, it| if matches!(it, PeerMessage::Lock { .. }) { Fate::Hold } else { Fate::Deliver });
     rig.release();
     rig.run_for(MILLI);

@@ -9,15 +9,19 @@ pub(super) mod set;
 use crate::commands::events::{EventClass, EventOn, TtlChange};
 use crate::commands::expire::TimeUnit;
 use crate::commands::has_word;
-use crate::commands::row::{ALL_KEYS, Command, FIRST_KEY, KEY_VALUE_PAIRS, KeyCommand, Reads, WriteOrder, handler};
+use crate::commands::row::{
+    ALL_KEYS, Command, FIRST_KEY, Isolation, KEY_VALUE_PAIRS, KeyCommand, Reads, WriteOrder, handler,
+};
 use crate::exec::context::{Change, Context, Expiry};
 use crate::exec::mutation::string;
+use crate::exec::one_moment::RevisionHash;
 use crate::exec::read_batches::{BATCH_KEYS_MAX, Footprint};
 use crate::exec::simple::Simple;
 use crate::resp::errors;
 use crate::resp::parser::number;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use meshwork_client::{Entry, ErrorKind};
 use meshwork_core::value::merge_rules::WriteClass;
 use meshwork_core::wire::{ReadPurpose, Ttl};
@@ -42,8 +46,9 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::write("GETSET", 3, FIRST_KEY, handler!(getset), "Return a value and replace it")
         .order(WriteOrder::Conditional)
         .event(EventClass::String, "set", EventOn::Success),
-    Command::read("MGET", -2, ALL_KEYS, handler!(mget), "Return several values"),
-    Command::write("MSET", -3, KEY_VALUE_PAIRS, handler!(mset), "Set several values, not atomically")
+    Command::read("MGET", -2, ALL_KEYS, handler!(mget), "Return several values").isolation(Isolation::OwnCheck),
+    Command::write("MSET", -3, KEY_VALUE_PAIRS, handler!(mset), "Set several values")
+        .isolation(Isolation::SeveralKeys)
         .overwrites()
         .reads(Reads::Nothing)
         .event(EventClass::String, "set", EventOn::Success),
@@ -106,27 +111,37 @@ pub(crate) async fn get(ctx: &Context<'_>, key: &Bytes) -> Result<Reply, Reply> 
 
 /// `MGET key …`: one unreadable key fails the command, because the reply has no place for a partial error.
 async fn mget(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let (mut values, mut charge) = (Vec::with_capacity(arguments.len()), ctx.account.charge());
-    let mut batches = ctx.batches(arguments, Footprint::Value);
-    while let Some(batch) = batches.next().await {
-        let (mut bytes, mut longest) = (0, 0);
-        for value in ctx.get_many(batch, ReadPurpose::Cache).await {
-            let value = match value {
-                // `MGET` gives nil for a value of another type.
-                Err(error) if *error.kind() == ErrorKind::WrongKind => None,
-                value => value.map_err(|error| errors::from_mesh(&error))?,
+    // `MGET` gives nil for a value of another type.
+    let read_draft = async |key| match ctx.get(key, ReadPurpose::Cache).await {
+        Err(error) if *error.kind() == ErrorKind::WrongKind => Ok(Default::default()),
+        value => value.map(|value| (Default::default(), value)),
+    };
+    let read = async || {
+        let (mut values, mut charge) = (Vec::with_capacity(arguments.len()), ctx.account.charge());
+        let (mut batches, mut hash) = (ctx.batches(arguments, Footprint::Value), RevisionHash::default());
+        while let Some(batch) = batches.next().await {
+            let (mut bytes, mut longest) = (0, 0);
+            let all = match ctx.drafts {
+                Some(_) => join_all(batch.iter().map(|key| read_draft(key))).await,
+                None => ctx.look_up(batch, ReadPurpose::Cache, true).await,
             };
-            let value = bulk(value);
-            (bytes, longest) = (bytes + value.memory(), longest.max(value.bytes()));
-            values.push(value);
+            for found in all {
+                let (revision, value) = found.map_err(|error| errors::from_mesh(&error))?;
+                let value = bulk(value);
+                (bytes, longest) = (bytes + value.memory(), longest.max(value.bytes()));
+                values.push(value);
+                hash.add(revision);
+            }
+            ctx.account.record_value(longest);
+            charge.add(bytes).await?;
         }
-        ctx.account.record_value(longest);
-        charge.add(bytes).await?;
-    }
-    Ok(Reply::Array(values))
+        Ok(((values, charge), hash))
+    };
+    let checked = if ctx.drafts.is_some() { &[] } else { arguments };
+    ctx.at_one_moment(checked, ReadPurpose::Cache, read).await.map(|(values, _)| Reply::Array(values))
 }
 
-/// `MSET key value …`: outside a transaction it writes each key separately, so it is not atomic.
+/// `MSET key value …`
 async fn mset(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
     if !arguments.len().is_multiple_of(2) {
         return Err(errors::arity("mset"));

@@ -5,6 +5,7 @@ use super::Connection;
 use crate::commands::row::{Command, Request};
 use crate::exec::context::Context;
 use crate::exec::no_ops::NoOps;
+use crate::exec::one_moment::needs_transaction;
 use crate::pubsub::new_keys::NewKeys;
 use crate::resp::errors;
 use crate::resp::reply::{REPLY_BYTES_MAX, Reply};
@@ -62,7 +63,7 @@ impl Connection {
     }
 
     /// As `run`, for commands that the client may send. `only_sequential` is as for `pipeline::run`.
-    async fn run_allowed(&mut self, group: &[Request], only_sequential: bool) -> Vec<Reply> {
+    pub(super) async fn run_allowed(&mut self, group: &[Request], only_sequential: bool) -> Vec<Reply> {
         let group = if self.shared.options.orders_all_commands { &group[..1] } else { group };
         let read = self.track_reads(group);
         let is_reported = self.shared.broker.tracking.has_clients() || self.shared.broker.events.are_wanted();
@@ -87,6 +88,9 @@ impl Connection {
         };
         let created = new_keys.after(&ctx).await;
         let mut replies = guarded.unwrap_or_else(|refusal| vec![refusal; group.len()]);
+        if replies.iter().any(needs_transaction) {
+            Box::pin(self.read_in_transactions(group, &mut replies)).await;
+        }
         let (most, mut memory, mut longest) = (self.account.reply_max().min(REPLY_BYTES_MAX), 0, 0);
         for (reply, (command, _)) in replies.iter_mut().zip(group) {
             let mut bytes = reply.memory();

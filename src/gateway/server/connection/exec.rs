@@ -4,11 +4,15 @@ use super::Connection;
 use super::tracking::TrackingMode;
 use crate::commands::connection::ConnectionCommand;
 use crate::commands::row::{Handler, Request};
+use crate::exec::one_moment::needs_transaction;
 use crate::resp::reply::Reply;
 use crate::server::multi::Watches;
 use crate::server::transaction::{GROUP_MAX, Job, JobKind, Outcome, runs_in_job};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
+
+/// The codes of the errors of a transaction that lacks memory or owners.
+const SHORTAGES: [&str; 3] = ["OOM ", "TOOLARGE ", "UNAVAILABLE "];
 
 fn is_command(request: &Request, wanted: fn(ConnectionCommand) -> bool) -> bool {
     matches!(request.0.handler, Handler::Connection(command) if wanted(command))
@@ -53,14 +57,34 @@ impl Connection {
 
     /// Runs the first of these requests that are transactions of their own, and returns their replies.
     pub(super) async fn run_transactions(&mut self, requests: &[Request]) -> Vec<Reply> {
-        let is_transaction = |(command, arguments): &&Request| command.is_transaction(arguments);
-        let requests = &requests[..requests.iter().take(GROUP_MAX).take_while(is_transaction).count()];
+        // A delete may run again afterwards, which only other deletes allow.
+        let deletes = requests[0].0.only_deletes();
+        let joins =
+            |(command, arguments): &&Request| command.is_transaction(arguments) && command.only_deletes() == deletes;
+        let requests = &requests[..requests.iter().take(GROUP_MAX).take_while(joins).count()];
         let read = self.track_reads(requests);
         let jobs = requests.iter().map(|request| self.job(JobKind::Atomic, vec![request.clone()])).collect();
-        let outcomes = self.run_jobs(jobs).await;
-        let replies: Vec<Reply> = outcomes.into_iter().map(|outcome| self.for_client(outcome.into_reply())).collect();
+        let mut replies = Vec::with_capacity(requests.len());
+        for (outcome, request) in self.run_jobs(jobs).await.into_iter().zip(requests) {
+            match outcome {
+                Outcome::Failed(Reply::Error(text)) if deletes && SHORTAGES.iter().any(|it| text.starts_with(it)) => {
+                    replies.extend(Box::pin(self.run_allowed(std::slice::from_ref(request), false)).await);
+                }
+                outcome => replies.push(self.for_client(outcome.into_reply())),
+            }
+        }
         self.track_expiries(read, &replies);
         replies
+    }
+
+    /// Runs those reads again whose keys have kept changing (`exec::one_moment`).
+    pub(super) async fn read_in_transactions(&mut self, requests: &[Request], replies: &mut [Reply]) {
+        for (request, reply) in requests.iter().zip(replies).filter(|(_, reply)| needs_transaction(reply)) {
+            let job = self.job(JobKind::Atomic, vec![request.clone()]);
+            if let Some(done @ Outcome::Done { .. }) = self.run_jobs(vec![job]).await.pop() {
+                *reply = done.into_reply();
+            }
+        }
     }
 
     /// Runs commands on one key as one change. `None`: nothing was written, and they must run one by one.

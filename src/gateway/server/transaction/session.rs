@@ -161,7 +161,8 @@ impl<'a> Session<'a> {
         for (database, key, watched) in self.job.watches.all() {
             let namespace = &self.attempt.transactions.namespaces[database];
             let is_unchanged = self.attempt.drafts.with(namespace, key, Access::Metadata, |it| {
-                Ok(!it.is_changed() && it.version() == watched.version && !it.has_lost_a_field(watched.since))
+                let is_same = it.version() == watched.version && !watched.is_older_than(it.base_version());
+                Ok(is_same && !it.is_changed() && !it.has_lost_a_field(watched.since))
             });
             if !is_unchanged.await.map_err(|error| errors::from_mesh(&error))? {
                 return Ok(false);

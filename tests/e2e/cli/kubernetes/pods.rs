@@ -87,9 +87,12 @@ impl Drop for StatefulSet {
 #[test]
 fn a_pod_outlives_its_deletion_while_another_is_down_and_check_names_a_shared_machine() {
     let mut set = StatefulSet::start(3);
-    let findings = set.mesh.admin(&["check"]).out;
-    let shared = findings.lines().find(|line| line.contains("run on one machine")).unwrap_or_default();
-    assert_eq!(["node-0", "node-1", "node-2"].map(|name| shared.contains(name)), [true, true, false], "{findings}");
+    // A node that has just started may not have reported its machine yet.
+    let shared = wait_for(LIMIT, "a finding", || {
+        let findings = set.mesh.admin(&["check"]).out;
+        findings.lines().find(|line| line.contains("run on one machine")).map(str::to_owned).ok_or(findings)
+    });
+    assert_eq!(["node-0", "node-1", "node-2"].map(|name| shared.contains(name)), [true, true, false], "{shared}");
     set.mesh.kill(0);
     set.delete(&[2]);
     set.mesh.nodes[2].says(&["not safe to stop yet", "node-0"]);

@@ -136,6 +136,7 @@ fn other_owners_fill_a_node_whose_store_is_damaged() {
     mesh.revive(0);
     mesh.nodes[0].says(&["keeps its readable records"]);
     wait_until("the node to be filled", || !data_dir(&mesh).join("store.lost").exists());
+    mesh.admin(&["namespace", "set", "db1", "--stale-reads", "true"]).done();
     mesh.kill(1);
     mesh.kill(2);
     assert_eq!(failing(&mut orders(&mesh), 0..count, "no error lasts"), [0; 0]);

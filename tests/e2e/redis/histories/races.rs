@@ -1,7 +1,6 @@
 //! Racing Redis clients at all nodes of a mesh with default settings get only replies that one Redis could give.
 //!
-//! The workloads and the checker are those of the simulator's mix F29. Real processes give other histories in each run,
-//! so `OPEN_BUGS` names the anomalies that may occur. Any other anomaly fails the test.
+//! The workloads and the checker are those of the simulator's mix F29. Any anomaly fails the test.
 
 use super::{Cluster, is_long};
 use crate::support::{
@@ -12,10 +11,7 @@ use crate::support::{
 };
 use meshwork_core::namespace::{Eviction, Reads};
 use meshwork_sim::{
-    checkers::{
-        Invariant,
-        linearizability::{Anomaly, Operation, Outcome, judge},
-    },
+    checkers::linearizability::{Operation, Outcome, judge},
     rng::{Purpose, Stream},
     scenario::{
         self, Mix,
@@ -33,29 +29,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-const ALWAYS: &[NodeFault] = &NodeFault::ALL;
-
-/// The anomalies that a workload may have, and the faults under which it may. "Open bugs" in
-/// docs/reference/what-can-go-wrong.md describes them.
-const OPEN_BUGS: &[(Workload, Anomaly, &[NodeFault])] = &[
-    (Workload::Mset, Anomaly::TornMset, ALWAYS),
-    (Workload::Transfer, Anomaly::TornTransaction, ALWAYS),
-    (Workload::Register, Anomaly::StaleRead, &[Crash, Pause]),
-    (Workload::Mset, Anomaly::StaleRead, &[Crash, Pause]),
-    (Workload::Member, Anomaly::TwoWinners, &[Pause]),
-    (Workload::Member, Anomaly::WrongReply, &[Crash, Pause]),
-    (Workload::Skew, Anomaly::StaleRead, &[Pause]),
-    (Workload::Skew, Anomaly::WrongReply, &[Crash, Pause]),
-];
-
 /// The settings that `init` adds to those of `serve`.
 const INIT_SETTINGS: [&str; 3] =
     ["cluster.default_reads=leased", "cluster.replace_after=2m", "cluster.remove_after=15m"];
 /// Each workload begins a race at this interval.
 const RACE_EVERY: Duration = Duration::from_millis(500);
 const GAP_MAX_US: u64 = 40_000;
-/// A busy machine can pause any node. A race with a request that takes this long has met a pause, in any test.
-const STALL_US: u64 = 100_000;
 
 /// The clock of a run, and its end.
 struct Pace {
@@ -221,25 +200,14 @@ fn record(nodes: u16, fault: NodeFault) -> BTreeMap<RaceId, Vec<Operation>> {
 
 fn check(nodes: u16, fault: NodeFault) {
     let histories = record(nodes, fault);
-    let (mut counts, mut unexpected) = (BTreeMap::new(), Vec::new());
-    for ((workload, _), history) in &histories {
-        let has_stalled = history.iter().any(|operation| operation.ended - operation.begun >= STALL_US);
-        for finding in judge(history) {
-            let is_open_bug = OPEN_BUGS.iter().any(|(of, anomaly, faults)| {
-                (of, Invariant::S43(*anomaly)) == (workload, finding.invariant)
-                    && (faults.contains(&fault) || has_stalled && faults.contains(&Pause))
-            });
-            *counts.entry((*workload, finding.invariant.words(), has_stalled)).or_insert(0) += 1;
-            unexpected.extend((!is_open_bug).then(|| format!("{workload:?}: {finding}")));
-        }
-    }
+    let findings = |((workload, _), history): (&RaceId, &Vec<Operation>)| {
+        Vec::from_iter(judge(history).into_iter().map(|finding| format!("{workload:?}: {finding}")))
+    };
+    let anomalies: Vec<String> = histories.iter().flat_map(findings).collect();
     let operations = histories.values().flatten();
     let failed = operations.clone().filter(|operation| operation.replies().is_none()).count();
     println!("{} races, {} requests, {failed} failed", histories.len(), operations.count());
-    for ((workload, anomaly, has_stalled), count) in counts {
-        println!("{count} × {anomaly} in {workload:?}{}", if has_stalled { ", with a stall" } else { "" });
-    }
-    assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
+    assert!(anomalies.is_empty(), "{}", anomalies.join("\n"));
     for workload in Workload::ALL {
         let mut operations = histories.iter().filter(|((of, _), _)| *of == workload).flat_map(|(_, all)| all);
         let has_written = operations.any(|operation| !operation.request.is_read() && operation.replies().is_some());

@@ -2,12 +2,13 @@
 
 use crate::redis::checks::{Check, Cluster, assert_each_once, concurrently, numbers, observe_during, sequence};
 use crate::support::wait::LIMIT;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 pub(super) const CHECKS: &[Check] = &[
     batches_take_each_job_once,
     one_client_deletes_each_token,
     no_reader_sees_half_a_transfer,
+    commands_on_several_keys_are_atomic,
     a_script_admits_exactly_its_limit,
     a_rate_limit_always_expires,
     one_watcher_of_several_keys_wins,
@@ -23,8 +24,6 @@ const CLIENTS: usize = 4;
 const ROUNDS: i64 = 10;
 /// How often a race with one winner is repeated.
 const RACES: usize = 4;
-/// A plain read passes a lock after 50 ms, so a slow one may see half a transaction. The rest is a margin for timers.
-const LOCK_WAIT: Duration = Duration::from_millis(45);
 
 /// The number of the only client that got the reply `won`. All others must have got `lost`.
 #[track_caller]
@@ -73,12 +72,35 @@ fn no_reader_sees_half_a_transfer(cluster: &Cluster) {
         assert_eq!(both[0], both[1]);
         // After a plain read has seen one write of a transaction, the next read sees the other.
         for line in [["GET debits", "GET credits"], ["GET credits", "GET debits"]] {
-            let begun = Instant::now();
             let [earlier, later] = line.map(|line| numbers(&reader.ask(line))[0]);
-            assert!(earlier <= later || begun.elapsed() >= LOCK_WAIT, "{line:?}: {earlier}, then {later}");
+            assert!(earlier <= later, "{line:?}: {earlier}, then {later}");
         }
     });
     reader.expect(&[("MGET debits credits", "[40 40]")]);
+}
+
+/// The writers do not pause, so some reads meet a change in each round, and take locks.
+fn commands_on_several_keys_are_atomic(cluster: &Cluster) {
+    let (mut writers, mut reader) = (cluster.clients(CLIENTS), cluster.connect(1));
+    reader.expect(&[("SADD here token", ":1")]);
+    let write = || {
+        concurrently(&mut writers, |number, client| {
+            for round in 0..ROUNDS {
+                let value = format!("{number}{round}");
+                assert_eq!(client.ask(&format!("MSET x {value} y {value} z {value}")), "+OK");
+                let deleted = client.ask("DEL x y z");
+                assert!(deleted == ":0" || deleted == ":3", "{deleted}");
+                client.ask(["SMOVE here there token", "SMOVE there here token"][number % 2]);
+            }
+        })
+    };
+    observe_during(write, || {
+        let replies = reader.pipeline(&["MGET x y z", "EXISTS x y z", "SUNION here there", "SINTERCARD 2 here there"]);
+        let values: Vec<&str> = replies[0].trim_matches(['[', ']']).split(' ').collect();
+        assert_eq!(values, [values[0]; 3]);
+        assert!(replies[1] == ":0" || replies[1] == ":3", "{}", replies[1]);
+        assert_eq!(replies[2..], ["[token]", ":0"]);
+    });
 }
 
 fn a_script_admits_exactly_its_limit(cluster: &Cluster) {

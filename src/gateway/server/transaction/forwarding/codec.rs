@@ -68,7 +68,7 @@ impl Writer {
         self.identity(job.rights.identity()).flag(job.is_tracked).flag(reports.writes).flag(reports.new_keys);
         self.number(u64::try_from(job.timeout.as_millis()).unwrap_or(u64::MAX));
         self.list(&job.requests, |out, (_, arguments)| out.strings(arguments));
-        self.list(job.watches.all(), |out, (database, key, Watched { version, since })| {
+        self.list(job.watches.all(), |out, (database, key, Watched { version, since, .. })| {
             out.number(database as u64).bytes(key).number(since.0);
             out.list(version, |out, version| out.number(version.hlc.0).number(version.actor.0))
         })
@@ -189,7 +189,7 @@ impl Reader {
         let watches = self.list(|rest| {
             let (database, key, since) = (rest.database(shared)?, rest.bytes()?, Wall(rest.number()?));
             let version = |rest: &mut Self| Some(Version { hlc: Hlc(rest.number()?), actor: ActorId(rest.number()?) });
-            Some((database, key, Watched { version: rest.list(version)?.pop(), since }))
+            Some((database, key, Watched { version: rest.list(version)?.pop(), tombstone: None, since }))
         })?;
         let (watches, forwarded) = (watches.into_iter().collect(), Some((reports, outcome_max)));
         let (server_name, is_slow) = (None, false.into());

@@ -76,14 +76,17 @@ impl Sent {
     }
 }
 
-/// Whether a job is small, and has no command on this node's own state.
+/// Whether a job is small, and has no command on this node's own state. The tombstone of a watched key cannot travel.
 fn may_travel(jobs: &[Job]) -> bool {
     let requests = || jobs.iter().flat_map(|job| &job.requests);
     let is_local = |(command, _): &Request| {
         matches!(command.handler, Handler::Connection(ConnectionCommand::Script | ConnectionCommand::Keyspace(_)))
     };
     let arguments: usize = requests().flat_map(|(_, arguments)| arguments).map(|argument| 2 + argument.len()).sum();
-    !requests().any(is_local) && arguments + jobs.iter().map(|job| job.watches.bytes()).sum::<usize>() <= JOBS_BYTES_MAX
+    let watches_missing_key = jobs.iter().flat_map(|job| job.watches.all()).any(|(.., it)| it.tombstone.is_some());
+    !requests().any(is_local)
+        && !watches_missing_key
+        && arguments + jobs.iter().map(|job| job.watches.bytes()).sum::<usize>() <= JOBS_BYTES_MAX
 }
 
 /// Whether a job calls a function, or without `functions` whether it runs a script.
