@@ -97,8 +97,6 @@ pub const ALL: &[Canary] = &[
     bug("K65", "the lock of a key that was only read stays", &[L9], Some(Mix::F22)),
     bug("K66", "plain writes pass a lock", &[S28], Some(Mix::F22)),
     bug("K67", "a restarted node passes the locks of its earlier process", &[S28], Some(Mix::F22)),
-    bug("K68", "a lock reads the newest copy, and does not join the others", &[S28], Some(Mix::F22)),
-    bug("K69", "an effect gives up its lock to one that was never granted", &[S28], Some(Mix::F22)),
     bug("K70", "a delta is applied to a copy that lacks earlier ones", &[S9], Some(Mix::F23)),
     bug("K71", "equal counts pass for equal sums", &[S9], Some(Mix::F23)),
     bug("K72", "the rest of an answer that was cut short is never asked for", &[S9], Some(Mix::F23)),

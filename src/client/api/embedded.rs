@@ -51,7 +51,7 @@ impl Namespace {
     }
 
     /// A view for reads whose caller cannot see the flag `sloppy`. Without R votes they are repeated, and then fail as
-    /// `Unavailable`, unless the namespace has `stale_reads` or R = 1.
+    /// `Unavailable`, unless all owners have answered, or the namespace has `stale_reads` or R = 1.
     #[doc(hidden)]
     #[must_use]
     pub fn with_read_quorum(&self) -> Self {

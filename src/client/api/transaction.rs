@@ -13,6 +13,7 @@ use crate::net::pending::Body;
 use crate::profile::Deadline;
 use crate::{Error, ErrorKind, Mesh};
 use bytes::Bytes;
+use meshwork_core::transaction::step::Step;
 use meshwork_core::transaction::{self, CallError, Key, Response};
 use meshwork_core::wire::{Consistency, Op, ReplyBody, Status, local::InlineMode};
 use std::{sync::Arc, time::Duration};
@@ -75,7 +76,10 @@ impl TransactionHost {
             CallError { maybe_applied: error.maybe_applied(), is_unreachable, error }
         };
         check_key(&key).map_err(failed)?;
+        // This step validates a transaction that only reads, so it is a read as in `Namespace::with_read_quorum`.
+        let needs_quorum = matches!(Step::decode(&step), Some(Step::Read { .. }));
         let mut call = Call::new(&self.0, namespace, key, Payload::Step(step));
+        call.needs_quorum = needs_quorum;
         // A late call still has to report its first attempt.
         let Some(left) = deadline.checked_sub(self.millis()).or(first.as_ref().map(|_| 0)) else {
             let error = Error::new(ErrorKind::Timeout, "this node was too slow for the transaction");

@@ -12,15 +12,15 @@ use crate::{Deadline, Error, ErrorKind};
 use meshwork_core::{
     retry,
     transaction::RETRY_WHEN_UNLOCKED,
-    wire::{Status, Ttl},
+    wire::{QuorumInfo, Status, Ttl},
 };
 use std::{
     sync::{Arc, atomic::Ordering},
     time::{Duration, UNIX_EPOCH},
 };
 
-const WITHOUT_QUORUM: &str =
-    "too few owners of the key have answered, so its value may be old, and the namespace allows no stale_reads";
+const WITHOUT_QUORUM: &str = "too few owners of the key have answered, so its value may be old \
+    (`meshwork namespace set NAME --stale-reads true` allows such reads)";
 
 /// Whether another attempt may follow one that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl LentCall<'_, '_> {
                 let text = "the key has no value now, and an earlier attempt may have set its expiry";
                 Some(Err(self.over(Error::new(ErrorKind::Unknown, text).at(link.address))))
             }
-            Ok(answer) if answer.worth.sloppy && self.needs_quorum && !self.allows_stale_reads() => {
+            Ok(answer) if answer.worth.sloppy && self.needs_quorum && !self.accepts_sloppy_read(answer.worth) => {
                 let (status, body) = (Status::Unavailable { need: 0, have: 0 }, Body::Text(WITHOUT_QUORUM.into()));
                 self.after_failure(Ok(Response { status, body, ..answer }), &link).map(Err)
             }
@@ -72,9 +72,13 @@ impl LentCall<'_, '_> {
 
     /// See `Namespace::with_read_quorum`.
     #[cold]
-    fn allows_stale_reads(&self) -> bool {
+    fn accepts_sloppy_read(&self, worth: QuorumInfo) -> bool {
         let namespaces = self.mesh.dialer.local.as_ref().and_then(|node| node.namespaces());
-        namespaces.is_some_and(|all| all.get(self.namespace).is_some_and(|it| it.stale_reads || it.r == 1))
+        let Some(namespace) = namespaces.as_ref().and_then(|all| all.get(self.namespace)) else { return false };
+        let owners = self.mesh.table.load().as_ref().as_ref().map(|table| table.width().min(namespace.n.into()));
+        // If every owner has answered, none holds a newer value, although some are not in sync.
+        let has_all = owners.is_some_and(|owners| usize::from(worth.acks.saturating_sub(worth.fallbacks)) >= owners);
+        namespace.stale_reads || namespace.r == 1 || has_all
     }
 
     /// Whether a repeated touch has found no value, which the TTL of its earlier attempt may have ended.

@@ -153,6 +153,11 @@ impl RoutingTable {
         self.here.is_some_and(|index| self.ring.is_among_first(partition, copies, index))
     }
 
+    /// How many owners each partition has.
+    pub(crate) fn width(&self) -> usize {
+        self.ring.width()
+    }
+
     /// The index of the embedded node among the members.
     pub(crate) fn own_member_index(&self) -> Option<u16> {
         self.here

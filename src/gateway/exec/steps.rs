@@ -45,7 +45,8 @@ impl Convert for StepConverter {
     type Done = Result<Response, Box<FirstAttempt>>;
 
     fn convert(&mut self, (): (), reply: &wire::Reply<'_>) -> (Self::Done, usize) {
-        if !matches!(reply.status, Status::Ok | Status::Conflict) {
+        // The client library decides whether a sloppy reply counts.
+        if !matches!(reply.status, Status::Ok | Status::Conflict) || reply.worth.sloppy {
             return (Err(Box::new(FirstAttempt::of(reply))), 0);
         }
         self.epoch = self.epoch.max(reply.worth.epoch);

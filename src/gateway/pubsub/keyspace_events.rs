@@ -106,8 +106,10 @@ impl KeyspaceEvents {
         let is_effective = !matches!(reply, Reply::Error(_) | Reply::Nil | Reply::NullArray | Reply::Integer(0));
         let events = match command.events {
             EventRule::EachKey { class, name, on } if on.matches(reply) => {
-                let ttl = (command.ttl)(&arguments[1..]);
-                for key in command.keys_of(arguments).filter(|key| is_changed(key)) {
+                let (ttl, mut deleted) = ((command.ttl)(&arguments[1..]), std::collections::BTreeSet::new());
+                // A key that is named twice is deleted once.
+                let changed = command.keys_of(arguments).filter(|key| is_changed(key));
+                for key in changed.filter(|key| !command.only_deletes() || deleted.insert(*key)) {
                     self.changed_with_ttl(broker, database, KeyEvent::new(class, name, key), ttl).await;
                 }
                 return;

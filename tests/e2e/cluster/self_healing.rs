@@ -264,7 +264,7 @@ fn a_returning_node_sets_refused_values_aside_and_waits_while_its_disk_cannot_ke
     for file in std::fs::read_dir(&folder).unwrap() {
         let file = file.unwrap().path().display().to_string();
         assert!(mesh.nodes[3].said().contains(&file), "the log names {file}");
-        mesh.admin(&["restore", &file]).done();
+        mesh.admin(&["restore", &file, "-n", "kept"]).done();
     }
     expected.iter().for_each(|(key, reads, answers)| assert_eq!(ask(key, reads), *answers, "{key}"));
 }

@@ -88,7 +88,7 @@ fn a_read_without_a_lease_or_a_quorum_fails_unless_the_namespace_allows_stale_re
     [1, 2].into_iter().for_each(|node| mesh.kill(node));
     client.ask_until("GET text", "-UNAVAILABLE");
     let reads = ["GET text", "MGET text none", "HGET hash field", "EXISTS text"];
-    for read in reads.into_iter().chain(["XREAD STREAMS stream 0"]) {
+    for read in reads.into_iter().chain(["XREAD STREAMS stream 0", "EVAL_RO return(redis.call('GET','text')) 0"]) {
         // A query that waits for a dead owner first ends as `-TIMEOUT`.
         let reply = client.ask(read);
         assert!(reply.starts_with("-UNAVAILABLE") || reply.starts_with("-TIMEOUT"), "{read}: {reply}");

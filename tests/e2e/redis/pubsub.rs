@@ -119,7 +119,7 @@ fn changes_of_keys_are_told_as_by_redis() {
             "GETDEL a",
             "DEL a",
             "MSET a 1 b 2",
-            "DEL a b",
+            "DEL a b a",
             "HSET h f 1",
             "HINCRBY h f 1",
             "SADD s x y",

@@ -7,6 +7,7 @@ use crate::namespace::{Eviction, Mode, Namespace};
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written, no_exchange};
+use crate::transaction::step::{KeyState, Revision, Step};
 use crate::transaction::{Abort, LEASE};
 use crate::value::{Kind, MutationOp, Pairs, PutCondition};
 use crate::wire::client::Status;
@@ -238,6 +239,31 @@ fn an_effect_that_meets_another_lock_keeps_its_own() {
         assert_ne!(rig.call(owners[0], &writes[0]).status, Status::Ok);
         rig.run_for(MILLI * 5);
         assert!(is_locked(&rig, locked));
+    }
+}
+
+/// The newest copy may come from an owner that has missed an edit.
+#[test]
+fn a_step_joins_the_older_copies_that_it_reads() {
+    let mut rig = rig();
+    let owners = rig.owners(&Call::get("set"));
+    assert_written(&rig.call(A, &include("set", "first").w(3)));
+    rig.run_for(MILLI * 10);
+    rig.set_fate(|from, to, message| match message {
+        PeerMessage::Replicate { .. } => Fate::Drop,
+        _ => no_exchange(from, to, message),
+    });
+    rig.believe_down(owners[1], owners[0], true);
+    assert_written(&rig.call(owners[1], &include("set", "older").r(1).w(1)));
+    rig.believe_down(owners[1], owners[0], false);
+    rig.run_for(SETTLED);
+    assert_written(&rig.call(owners[0], &include("set", "newer").r(1).w(1)));
+
+    let read = Step::Read { known: Revision::default(), times: None }.encode();
+    let reply = rig.call(owners[0], &Call::step("set", &read).r(3)).value.expect("a state");
+    let value = KeyState::decode(&reply).and_then(|state| state.value).expect("the set is there");
+    for member in [b"first", b"older", b"newer"] {
+        assert!(value.windows(member.len()).any(|bytes| bytes == member), "{}", member.escape_ascii());
     }
 }
 

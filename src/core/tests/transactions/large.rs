@@ -8,7 +8,7 @@ use crate::tests::schedules::{A, B, C, MILLI, assert_written};
 use crate::transaction::step::{KeyState, Revision, Step};
 use crate::transaction::{Access, LEASE, Limits, Verdict};
 use crate::value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutCondition, Query};
-use crate::wire::client::{Status, Ttl};
+use crate::wire::client::Ttl;
 use std::ops::Range;
 
 const TINY: Limits = Limits { part_names: 10, part_bytes: 1 << 20, locked_keys: 1, placeholder_from: 4 };
