@@ -122,7 +122,7 @@ async fn mget(ctx: &Context<'_>, arguments: &[Bytes]) -> Result<Reply, Reply> {
         while let Some(batch) = batches.next().await {
             let (mut bytes, mut longest) = (0, 0);
             let all = match ctx.drafts {
-                Some(_) => join_all(batch.iter().map(|key| read_draft(key))).await,
+                Some(_) => join_all(batch.iter().map(&read_draft)).await,
                 None => ctx.look_up(batch, ReadPurpose::Cache, true).await,
             };
             for found in all {
