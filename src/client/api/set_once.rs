@@ -8,9 +8,19 @@ use crate::engine::op::Payload;
 use crate::{Deadline, Error, Namespace, OpFuture, QuorumInfo};
 use meshwork_core::{
     retry::Repeat,
+    time::Wall,
     wire::{Condition, ReadPurpose, Ttl},
 };
 use std::{sync::atomic::Ordering, time::Instant};
+
+/// Whether a value that was written at `began` has expired.
+fn has_expired(ttl: Ttl, began: Instant, now: Wall) -> bool {
+    match ttl {
+        Ttl::Millis(millis) => began.elapsed().as_millis() >= millis.into(),
+        Ttl::At(end) => now >= end,
+        Ttl::Default | Ttl::Never | Ttl::Keep => false,
+    }
+}
 
 impl Namespace {
     /// As `set`. Its outcome is unknown if an attempt has timed out, and another client has written the key.
@@ -26,17 +36,19 @@ impl Namespace {
             OpFuture { call, finish: decode::written }
         };
         let (mesh, mut writing, mut repeats) = (&self.shared, put(Condition::Always), 0);
-        let began = writing.call.first_attempt.as_ref().and_then(|first| first.sent).unwrap_or_else(Instant::now);
+        let called = Instant::now();
+        let began = writing.call.first_attempt.as_ref().and_then(|first| first.sent).unwrap_or(called);
         let mut unknown = None;
         loop {
             let error = match (&mut writing).await {
                 Ok(done) if done.applied => return Ok(done.worth),
                 Err(error) if error.maybe_applied() && error.is_retryable() => error,
                 Err(error) => return Err(unknown.unwrap_or(error)),
-                Ok(_) => return Err(unknown.expect("only a repeat has a condition")),
+                // The next read shows whether an earlier attempt or another client has changed the version.
+                Ok(_) => unknown.expect("only a repeat has a condition"),
             };
             let profile = &mesh.profile;
-            let is_late = matches!(profile.deadline, Deadline::After(limit) if began.elapsed() >= limit);
+            let is_late = matches!(profile.deadline, Deadline::After(limit) if called.elapsed() >= limit);
             if is_late || repeats == profile.retries || !mesh.budget.take(mesh.calls.load(Ordering::Relaxed)) {
                 return Err(error);
             }
@@ -51,6 +63,10 @@ impl Namespace {
             {
                 Repeat::Plain => put(Condition::Always),
                 Repeat::IfUnchanged => put(Condition::IfVersion(revision.version)),
+                // The value may have expired. If it was never stored, no later read can tell the difference.
+                Repeat::Never if !revision.is_live && has_expired(ttl, began, self.node_clock()) => {
+                    return Ok(QuorumInfo::default());
+                }
                 Repeat::Never => return Err(error),
             };
             (writing.call.tried, unknown, repeats) = (tried, Some(error), repeats + 1);

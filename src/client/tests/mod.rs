@@ -76,6 +76,8 @@ async fn a_write_that_takes_effect_once_is_not_repeated_over_a_later_one() {
     mesh.faults().lose_next_reply();
     cache.set_once(b"calm", b"first", Ttl::Default).await.expect("no other write has come");
     assert_eq!(other.get("calm").await.unwrap().unwrap(), "first");
+    mesh.faults().lose_next_reply();
+    cache.set_once(b"brief", b"first", Ttl::Millis(1)).await.expect("its own expiry is no other write");
 
     mesh.faults().lose_next_reply();
     let overwrite = async {
