@@ -50,7 +50,7 @@ impl Namespace {
         self.shared.observe_epoch(epoch);
     }
 
-    /// A view for reads whose caller cannot see the flag `sloppy`. Without R votes they are repeated, and then fail as
+    /// A view for Redis reads, which cannot show the flag `sloppy`. Without R votes they are repeated, and then fail as
     /// `Unavailable`, unless all owners have answered, or the namespace has `stale_reads` or R = 1.
     #[doc(hidden)]
     #[must_use]

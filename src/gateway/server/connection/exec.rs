@@ -77,7 +77,7 @@ impl Connection {
         replies
     }
 
-    /// Runs those reads again whose keys have kept changing (`exec::one_moment`).
+    /// Runs a read again as a transaction, if its keys have kept changing (`exec::one_moment`).
     pub(super) async fn read_in_transactions(&mut self, requests: &[Request], replies: &mut [Reply]) {
         for (request, reply) in requests.iter().zip(replies).filter(|(_, reply)| needs_transaction(reply)) {
             let job = self.job(JobKind::Atomic, vec![request.clone()]);
