@@ -333,7 +333,7 @@ impl Observer {
                 Op::Delete { .. } => "delete",
                 Op::Touch { .. } => "touch",
                 // Only the last part of an effect changes an entry, and claims a quorum.
-                Op::Transact { step } if matches!(step::part_of(step), Some((_, false))) => "decided step",
+                Op::Transact { step } if matches!(step::delta_part(step), Some((_, false))) => "decided step",
                 Op::Transact { step } if step::writes(step) => "edit",
                 Op::Transact { step } if step::is_decided(step) => "decided step",
                 Op::Transact { .. } => "local step",

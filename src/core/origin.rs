@@ -50,7 +50,7 @@ pub(crate) enum Origin {
         /// The retries so far, with this one.
         count: u8,
     },
-    /// The edits of this key hash, whose committed effect the request writes.
+    /// The edits or the part with this hash, whose committed effect the request writes.
     Turn(KeyHash),
     /// The request has been answered, or its caller is gone.
     Nobody,

@@ -81,9 +81,11 @@ pub struct Options {
     pub allows_plaintext: bool,
     /// Whether `CLIENT LIST` has the connections of all nodes. It needs a node in this process.
     pub lists_mesh_clients: bool,
-    /// Whether each command of a pipeline waits for the one before it. Otherwise a run of like commands on different
-    /// keys runs concurrently.
+    /// Whether each command of a pipeline waits for the one before it. Otherwise adjacent reads run concurrently.
     pub orders_all_commands: bool,
+    /// Whether other clients see the writes of a pipeline in their order. Otherwise a run of like writes on different
+    /// keys runs concurrently.
+    pub orders_writes: bool,
     /// The memory of the machine or container in bytes, for `INFO`.
     pub system_memory: Option<u64>,
     /// The length of the node's slow log and its threshold, for `CONFIG GET`.
@@ -114,6 +116,7 @@ impl Default for Options {
             allows_plaintext: false,
             lists_mesh_clients: false,
             orders_all_commands: false,
+            orders_writes: true,
             system_memory: None,
             slow_log: None,
             messages_max: MESSAGES_BYTES_MAX,

@@ -7,7 +7,7 @@ use meshwork_core::{
     id::{ActorId, KeyHash, NamespaceId, NodeId},
     value::Version,
     wire::{
-        commit::{AttemptId, CommitMessage, ReplyRecord, RequestId, Vote},
+        commit::{AttemptId, CommitMessage, ReplyRecord, RequestId, Role, Vote},
         peer::ReplicaState,
     },
 };
@@ -72,9 +72,17 @@ impl Observer {
         let (id, message) = CommitMessage::decode(frame).expect("a shard has encoded it");
         let me = self.nodes[site.process as usize].0;
         match message {
+            CommitMessage::Prepare(prepare) if prepare.role.is_part() => {
+                self.probe(match prepare.role {
+                    Role::Secondary(..) => "a secondary part was proposed",
+                    _ if prepare.keys.is_empty() => "a transaction was resolved",
+                    _ => "a primary part was proposed",
+                });
+            }
             CommitMessage::Prepare(prepare) => {
-                let Some(effect) = prepare.effect else { return self.probe("an attempt only checked its base") };
-                let (namespace, versions) = (prepare.key.namespace, (prepare.base, effect.version));
+                let change = prepare.changes().flatten().next().expect("an edit has a key");
+                let Some(effect) = change.effect else { return self.probe("an attempt only checked its base") };
+                let (namespace, versions) = (prepare.namespace, (change.base, effect.version));
                 let (yes, heard) = ([(me, self.own_state(site, (namespace, hash)))].into(), [me].into());
                 let requests = ReplyRecord::all(prepare.records).map(|record| record.id).collect();
                 let attempt = Attempt { namespace, began: at, requests, versions, yes, heard, is_recovered: false };
@@ -93,7 +101,12 @@ impl Observer {
             }
             CommitMessage::Accept { commits: true, .. } => self.probe("a recovery chose to commit"),
             CommitMessage::Accept { commits: false, .. } => self.probe("a recovery chose to abort"),
-            CommitMessage::Report { .. } | CommitMessage::Accepted { .. } | CommitMessage::Outcome { .. } => {}
+            CommitMessage::Stored { has_all: false } => self.probe("a voter lacked a committed part"),
+            CommitMessage::Report { .. }
+            | CommitMessage::Accepted { .. }
+            | CommitMessage::Outcome { .. }
+            | CommitMessage::Store
+            | CommitMessage::Stored { .. } => {}
         }
     }
 

@@ -260,6 +260,9 @@ impl Cluster<'_> {
 
     fn end_call(&mut self, open: &OpenCall, result: CallResult) {
         let (task, number) = open.origin;
+        if let (Some(finishing), Ok((response, _))) = (&open.call.finishing, &result) {
+            finishing.on_reply(response);
+        }
         if let Some(waiting) = self.transactions.tasks.get(&task) {
             waiting.host.0.borrow_mut().results.insert(number, result);
             self.poll_task(task);

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use meshwork_core::{
     id::{KeyHasher, NodeId},
     time::Wall,
-    transaction::{self, CallError, Host, Key, Response},
+    transaction::{self, CallError, Finishing, Host, Key, Response, step},
     value::Version,
     view::View,
-    wire::{Condition, Op, Ttl},
+    wire::{Condition, Op, Ttl, commit::RequestNumbers},
 };
 use std::{cell::RefCell, collections::BTreeMap, future::poll_fn, rc::Rc, sync::Arc, task::Poll};
 
@@ -65,11 +65,21 @@ pub(super) struct Call {
     pub(super) takes_port: bool,
     /// See `Mailbox::needs_quorum`.
     pub(super) needs_quorum: bool,
+    /// Takes its reply, also after its task has ended.
+    pub(super) finishing: Option<Rc<Finishing>>,
 }
 
 impl From<transaction::Call<NodeId>> for Call {
     fn from(transaction::Call { key, step, node, deadline }: transaction::Call<NodeId>) -> Self {
-        Self { key, payload: Payload::Step(step), node, deadline, takes_port: false, needs_quorum: false }
+        Self {
+            key,
+            payload: Payload::Step(step),
+            node,
+            deadline,
+            takes_port: false,
+            needs_quorum: false,
+            finishing: None,
+        }
     }
 }
 
@@ -83,6 +93,8 @@ pub(super) struct Mailbox {
     pub(super) millis: u64,
     pub(super) wall: Wall,
     pub(super) view: Arc<View>,
+    /// The ids of the sender's process.
+    pub(super) numbers: Rc<RefCell<RequestNumbers>>,
     /// New calls, each with the number of its result.
     pub(super) outgoing: Vec<(u64, Call)>,
     pub(super) results: BTreeMap<u64, CallResult>,
@@ -132,6 +144,7 @@ impl SimHost {
             deadline,
             takes_port: false,
             needs_quorum: false,
+            finishing: None,
         };
         let numbers: Vec<u64> = calls.map(|it| self.post(call(it))).collect();
         let mut results = Vec::new();
@@ -173,6 +186,24 @@ impl Host for SimHost {
 
     fn own_node(&self, _: &Key) -> Option<NodeId> {
         Some(self.0.borrow().view.me)
+    }
+
+    fn part_of(&self, (namespace, key): &Key, copies: u8) -> Option<(u64, bool)> {
+        let view = &self.0.borrow().view;
+        let partition = KeyHasher::new(CLUSTER).hash(*namespace, key).partition(view.ring.as_ref()?.partitions());
+        let owners = view.owners(partition, copies).0.iter().map(|owner| (*owner, &view.members[usize::from(*owner)]));
+        let is_local = owners.clone().any(|(_, member)| member.node == view.me);
+        Some((step::part_of(partition, owners.map(|(owner, member)| (owner, member.shards))), is_local))
+    }
+
+    fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>> {
+        Rc::clone(&self.0.borrow().numbers)
+    }
+
+    fn finish(&self, calls: Vec<transaction::Call<NodeId>>, finishing: Rc<Finishing>) {
+        for call in calls {
+            self.post(Call { finishing: Some(Rc::clone(&finishing)), ..call.into() });
+        }
     }
 
     async fn send(&self, calls: Vec<transaction::Call<NodeId>>) -> Vec<Result<Response, CallError<String>>> {

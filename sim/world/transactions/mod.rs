@@ -21,6 +21,7 @@ use crate::world::{Cluster, Event, sessions};
 use host::{Mailbox, SimHost};
 use meshwork_core::transaction::Key;
 use meshwork_core::transaction::Limits;
+use meshwork_core::wire::commit::RequestNumbers;
 use programs::{Program, Run};
 use std::{
     cell::RefCell,
@@ -85,6 +86,8 @@ pub(crate) struct Senders {
     /// The machine that the aimed fault has hit, and when that fault ends.
     victim: Option<(u16, Time)>,
     races: races::RaceClients,
+    /// The ids of each process that has sent a transaction.
+    numbers: BTreeMap<u32, Rc<RefCell<RequestNumbers>>>,
 }
 
 impl Cluster<'_> {
@@ -151,7 +154,10 @@ impl Cluster<'_> {
         let id = self.transactions.round.operations.len();
         let (operation, running) = (Operation::new(class, self.at), &self.processes[sender as usize]);
         self.transactions.round.operations.push(operation.clone());
+        let numbers = self.transactions.numbers.entry(sender);
+        let numbers = Rc::clone(numbers.or_insert_with(|| Rc::new(RequestNumbers::new(running.actor.0).into())));
         let host = SimHost(Rc::new(RefCell::new(Mailbox {
+            numbers,
             millis: 0,
             wall: Default::default(),
             view: Arc::clone(&running.view),

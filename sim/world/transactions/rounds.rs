@@ -24,8 +24,11 @@ use crate::world::Cluster;
 use meshwork_core::{
     id::NamespaceId,
     shard::Shard,
-    transaction::{Key, step::Step},
-    wire::peer::ReplicaState,
+    transaction::{
+        Key,
+        step::{PartStep, Step},
+    },
+    wire::{commit::Role, peer::ReplicaState},
 };
 use std::collections::BTreeSet;
 
@@ -269,7 +272,9 @@ impl Cluster<'_> {
         let sent = match Step::decode(step) {
             Some(Step::Lock(_)) => AimedStep::Lock,
             Some(Step::Log { .. }) => AimedStep::Log,
-            Some(Step::Write { .. }) => AimedStep::Write,
+            Some(Step::Write { .. } | Step::Part(PartStep::Finish { .. })) => AimedStep::Write,
+            Some(Step::Part(PartStep::Prepare(part))) if part.role == Role::Primary => AimedStep::Log,
+            Some(Step::Part(PartStep::Prepare(_))) => AimedStep::Lock,
             _ => return false,
         };
         if sent != fault.step {

@@ -95,6 +95,11 @@ impl TransactionHost {
         Ok(Response { is_conflict: answer.status == Status::Conflict, body, acks: answer.worth.acks })
     }
 
+    /// See `Host::part_of`.
+    pub fn part_of(&self, (namespace, key): &Key, copies: u8) -> Option<(u64, bool)> {
+        Some(self.0.table.load().as_ref().as_ref()?.part_of(*namespace, key, copies))
+    }
+
     /// The links to live nodes for a key's log: the embedded node's if `is_own`, else those of the others.
     pub fn log_holders(&self, (namespace, key): &Key, is_own: bool) -> Vec<LogHolder> {
         let table = self.0.table.load();

@@ -14,6 +14,7 @@ use crate::net::connection::Connection;
 use meshwork_core::{
     id::{KeyHash, KeyHasher, NamespaceId, NodeId, PartitionId},
     ring::{LayoutName, Ring},
+    transaction::step,
     wire::hello::{NodeLocation, Routing},
 };
 use std::{
@@ -151,6 +152,14 @@ impl RoutingTable {
     pub(crate) fn has_copy_here(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> bool {
         let partition = self.hasher.hash(namespace, key).partition(self.ring.partitions());
         self.here.is_some_and(|index| self.ring.is_among_first(partition, copies, index))
+    }
+
+    /// See `Host::part_of`.
+    pub(crate) fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> (u64, bool) {
+        let partition = self.hasher.hash(namespace, key).partition(self.ring.partitions());
+        let owners = self.ring.owners(partition).iter().take(copies.into());
+        let is_local = owners.clone().any(|owner| Some(*owner) == self.here);
+        (step::part_of(partition, owners.map(|owner| (*owner, self.members[usize::from(*owner)].shards))), is_local)
     }
 
     /// How many owners each partition has.

@@ -30,7 +30,7 @@ pub(crate) fn stops(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>
 /// the outcome. Readers would see it after an abort, and it must not get a second version then.
 fn stops_at_intent(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
     if let PeerMessage::Replicate { id, key, entry, fallback_for: None, kind: ReplicationKind::Client, .. } = message {
-        return cx.intents.effect_above(key, entry.version).is_some()
+        return (cx.intents.blocks_writes(key.hash) || cx.intents.effect_above(key, entry.version).is_some())
             && holds_copy(cx, (from, *id), key.hash, message, out);
     }
     let (PeerMessage::Read { id, key, .. } | PeerMessage::Lock { id, key, .. }) = *message else { return false };

@@ -39,7 +39,7 @@ pub(crate) struct SentEntry<'a> {
 /// Stores an entry, and sends the vote: at once, or when the disk has the entry.
 #[inline]
 pub(crate) fn on_entry(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn ShardOutbox) {
-    match cx.intents.get(sent.key.hash).filter(|_| sent.fallback_for.is_none()) {
+    match cx.intents.get(sent.key.hash).filter(|intent| sent.fallback_for.is_none() && !intent.role.is_part()) {
         None => _ = store_and_vote(cx, sent, out),
         Some(_) => on_entry_at_intent(cx, sent, out),
     }
@@ -50,9 +50,9 @@ fn on_entry_at_intent(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn Shar
     let (hash, intent) = (sent.key.hash, cx.intents.get_mut(sent.key.hash).expect("the caller has found it"));
     let attempt = intent.attempt;
     let is_outcome = sent.kind == ReplicationKind::Patch && sent.entry.value() == committed_patch(attempt);
-    let Some(effect) = intent.effect.take_if(|_| is_outcome) else {
+    let Some(effect) = intent.keys[0].effect.take_if(|_| is_outcome) else {
         // A long `Prepare` can arrive after the outcome, and before the whole value. No owner stores an aborted effect.
-        let is_effect = intent.effect.as_ref().is_some_and(|effect| effect.version == sent.entry.version);
+        let is_effect = intent.effects().any(|(_, effect, _)| effect.version == sent.entry.version);
         if !matches!(store_and_vote(cx, sent, out), Replicated::Refused(_))
             && is_effect
             && sent.entry.version.actor == attempt.actor
@@ -65,7 +65,7 @@ fn on_entry_at_intent(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn Shar
     let committed = SentEntry { entry, kind: ReplicationKind::Client, attempt: Some(attempt), ..*sent };
     let outcome = store_and_vote(cx, &committed, out);
     if matches!(outcome, Replicated::Refused(_)) {
-        cx.intents.get_mut(hash).expect("no write ends an intent").effect = Some(effect);
+        cx.intents.get_mut(hash).expect("no write ends an intent").keys[0].effect = Some(effect);
     }
     if outcome != Replicated::Refused(Refusal::Pulling) {
         cx.intents.note_committed(hash, attempt);

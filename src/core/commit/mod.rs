@@ -7,6 +7,7 @@
 //! - `proposer`: sends a `Prepare`, and counts the votes
 //! - `voter`: checks a `Prepare`, and places its intent
 //! - `recovery`: decides an attempt whose outcome is overdue; `ballots` has its rules
+//! - `parts`: ends the parts of transactions, and brings their effects to the voters
 //! - `outcomes`, `replies`: what a voter remembers of attempts, and of requests
 //!
 //! Invariants:
@@ -16,6 +17,7 @@
 
 mod ballots;
 mod outcomes;
+mod parts;
 mod proposer;
 mod recovery;
 mod replies;
@@ -23,26 +25,29 @@ mod replies;
 mod tests;
 mod voter;
 
-pub(crate) use proposer::Proposal;
+pub(crate) use parts::PartEvent;
+pub(crate) use proposer::{Proposal, ProposedKey};
 pub(crate) use voter::{Unfit, check_fits};
 
 use crate::context::Context;
 use crate::context::gate::intents::WriteIntent;
 use crate::context::gate::lock_table::LockTable;
 use crate::context::leases::{HolderVote, TermEnd};
-use crate::context::voters::{VoterSet, Voters};
-use crate::id::{KeyHash, NamespaceId, NodeId};
+use crate::context::voters::VoterSet;
+use crate::id::{KeyHash, NodeId};
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
 use crate::value::Hlc;
-use crate::wire::commit::{AttemptId, CommitMessage, Objection, ReplyRecord, RequestId};
+use crate::wire::commit::{AttemptId, CommitMessage, Objection, ReplyRecord, RequestId, Role};
 use crate::wire::peer::{PeerMessage, Refusal, ReplicaState, Replicated};
 use ballots::Recovery;
 use bytes::BytesMut;
 use outcomes::Outcomes;
+use parts::Delivery;
 use proposer::Attempt;
 use replies::Replies;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use voter::{HeldVote, Proposer};
 
@@ -78,8 +83,13 @@ pub(crate) struct Commit {
     proposers: BTreeMap<PeerShard, Proposer>,
     /// The yes votes that wait for the barrier of the read leases.
     held_votes: Vec<HeldVote>,
-    /// The keys whose attempt or intent has ended. Only an attempt of this shard has an outcome.
-    ended: VecDeque<(KeyHash, Option<Outcome>)>,
+    /// The committed parts that not all voters have stored yet.
+    deliveries: LockTable<Delivery>,
+    /// The outcomes of this shard's edits.
+    ended: VecDeque<(KeyHash, Outcome)>,
+    part_events: VecDeque<(KeyHash, PartEvent)>,
+    /// The keys whose attempt or intent has ended.
+    freed: Vec<KeyHash>,
     /// No timer is due before this time.
     due: Option<Mono>,
 }
@@ -108,41 +118,48 @@ fn send_to_all(
     }
 }
 
-/// Whether an owner may still serve the key's old entry under a read lease. `vote_of` gets the bit of a voter.
-fn waits_for_holders(
-    cx: &mut Context,
-    (namespace, hash): (NamespaceId, KeyHash),
-    voters: &Voters,
-    vote_of: impl Fn(VoterSet) -> HolderVote,
-) -> bool {
-    !cx.promises.is_idle() && {
-        let copies = cx.replica.rules(namespace).filter(|rules| rules.has_leased_reads).map_or(0, |rules| rules.n);
-        let (view, partition) = (&cx.view, hash.partition(cx.config.partitions));
-        let vote_of = |member: u16| match voters.bit(view.members[usize::from(member)].node) {
-            0 => HolderVote::Missing,
-            voter => vote_of(voter),
-        };
-        cx.promises.must_wait(cx.now.mono, view.owners(partition, copies).0, vote_of)
+/// Whether an owner may still serve the old entry of an intent's key under a read lease. `vote_of` gets the bit of a
+/// voter.
+fn waits_for_holders(cx: &mut Context, hash: KeyHash, vote_of: impl Fn(VoterSet) -> HolderVote) -> bool {
+    let Some(WriteIntent { namespace, voters, keys, .. }) = cx.intents.get(hash).filter(|_| !cx.promises.is_idle())
+    else {
+        return false;
+    };
+    let copies = cx.replica.rules(*namespace).filter(|rules| rules.has_leased_reads).map_or(0, |rules| rules.n);
+    let (view, mut waits) = (&cx.view, false);
+    let vote_of = |member: u16| match voters.bit(view.members[usize::from(member)].node) {
+        0 => HolderVote::Missing,
+        voter => vote_of(voter),
+    };
+    // The keys of a part have the same owners, and the first one decides the scope of their leases.
+    let mut firsts: SmallVec<Option<&u16>, 4> = SmallVec::new();
+    for owners in keys.iter().map(|key| view.owners(key.hash.partition(cx.config.partitions), copies).0) {
+        if !firsts.contains(&owners.first()) {
+            firsts.push(owners.first());
+            waits |= cx.promises.must_wait(cx.now.mono, owners, vote_of);
+        }
     }
+    waits
 }
 
-/// Stores the effect of a committed intent, if this node still owns the key. No write follows it, so anti-entropy
-/// brings it to the owners that lack it.
-fn store(cx: &mut Context, hash: KeyHash, intent: &WriteIntent) {
-    let (key, rules) = (intent.key_ref(hash), cx.replica.live_rules(intent.namespace).copied());
-    let Some((effect, rules)) = intent.effect.as_ref().zip(rules) else { return };
-    if cx.state_under(&rules, hash.partition(cx.config.partitions)) == ReplicaState::Fallback {
-        return;
+/// Stores the effects of a committed intent, if this node still owns their keys. No write follows them, so anti-entropy
+/// brings them to the owners that lack them.
+fn store(cx: &mut Context, intent: &WriteIntent) {
+    let Some(rules) = cx.replica.live_rules(intent.namespace).copied() else { return };
+    for (key, effect, _) in intent.effects() {
+        let partition = key.hash.partition(cx.config.partitions);
+        if cx.state_under(&rules, partition) == ReplicaState::Fallback {
+            continue;
+        }
+        let outcome = cx.store_effect(rules.slot, &key, &effect, intent.attempt);
+        if outcome == Replicated::Refused(Refusal::Pulling) && intent.voters.proposer() != cx.view.me {
+            cx.pulls.suggest(&key, intent.voters.proposer(), false);
+        }
+        if rules.has_leased_reads {
+            cx.promises.revoke(cx.view.owners(partition, rules.n).0, TermEnd::Repair, |_| true);
+        }
+        cx.mark_urgent(key.hash);
     }
-    let outcome = cx.store_effect(rules.slot, &key, &effect.as_entry(), intent.attempt);
-    if outcome == Replicated::Refused(Refusal::Pulling) && intent.voters.proposer() != cx.view.me {
-        cx.pulls.suggest(&key, intent.voters.proposer(), false);
-    }
-    if rules.has_leased_reads {
-        let owners = cx.view.owners(hash.partition(cx.config.partitions), rules.n).0;
-        cx.promises.revoke(owners, TermEnd::Repair, |_| true);
-    }
-    cx.mark_urgent(hash);
 }
 
 impl Commit {
@@ -158,16 +175,20 @@ impl Commit {
         let Ok((attempt, message)) = CommitMessage::decode(frame) else { return };
         let id = (hash, attempt);
         match message {
-            CommitMessage::Prepare(prepare) if prepare.key.hash == hash => {
+            CommitMessage::Prepare(prepare) if prepare.hash == hash => {
                 self.on_prepare(cx, from, attempt, &prepare, out);
             }
             CommitMessage::Prepare(_) => {}
             CommitMessage::Vote(vote) => self.on_vote(cx, from, id, vote, out),
-            CommitMessage::Recover { namespace, ballot } => self.on_recover(cx, from, id, (namespace, ballot), out),
+            CommitMessage::Recover { namespace, ballot, record } => {
+                self.on_recover(cx, from, id, (namespace, ballot, record), out)
+            }
             CommitMessage::Report { ballot, report } => self.on_report(cx, from.node, id, (ballot, report), out),
             CommitMessage::Accept { ballot, commits } => self.on_accept(cx, from, id, (ballot, commits), out),
             CommitMessage::Accepted { ballot } => self.on_accepted(cx, from.node, id, ballot, out),
             CommitMessage::Outcome { commits } => self.learn(cx, id, commits),
+            CommitMessage::Store => self.on_store(cx, from, id, out),
+            CommitMessage::Stored { has_all } => self.on_stored(cx, from.node, id, has_all),
         }
     }
 
@@ -190,10 +211,24 @@ impl Commit {
         }
     }
 
-    /// Ends the intent of a key. `None`: its outcome is unknown.
+    /// Ends an intent. `None`: its outcome is unknown.
     fn end(&mut self, cx: &mut Context, hash: KeyHash, commits: Option<bool>) {
+        let intent = self.remove(cx, hash, commits);
+        if self.attempts.get(hash).is_some_and(|own| own.id == intent.attempt) {
+            self.end_attempt(cx, hash, commits, Some(intent));
+        } else if commits == Some(true) {
+            store(cx, &intent);
+        }
+    }
+
+    /// As `end`, but the caller stores committed effects.
+    fn remove(&mut self, cx: &mut Context, hash: KeyHash, commits: Option<bool>) -> WriteIntent {
+        if commits.is_none() {
+            cx.doubt_keys(hash);
+        }
         let intent = cx.take_intent(hash).expect("the caller has found it");
         self.recoveries.remove(&hash);
+        self.freed.extend(intent.keys.iter().map(|key| key.hash));
         match commits {
             Some(true) => {
                 self.replies.keep(cx, &intent.records);
@@ -203,31 +238,39 @@ impl Commit {
             }
             Some(false) => {}
             None => {
-                self.outcomes.forget_through(cx, intent.attempt);
-                cx.doubt(intent.namespace, hash);
-                cx.mark_urgent(hash);
+                // No recovery asks for a secondary part.
+                if !matches!(intent.role, Role::Secondary(..)) {
+                    self.outcomes.forget_through(cx, intent.attempt);
+                }
+                intent.keys.iter().for_each(|key| cx.mark_urgent(key.hash));
             }
         }
-        if self.attempts.get(hash).is_some_and(|own| own.id == intent.attempt) {
-            return self.end_attempt(cx, hash, commits, Some(intent));
-        }
-        if commits == Some(true) {
-            store(cx, hash, &intent);
-        }
-        self.ended.push_back((hash, None));
+        intent
     }
 
     /// Stores a committed effect of this shard and tells the voters, if the coordinator cannot write it.
     pub(crate) fn finish(cx: &mut Context, hash: KeyHash, intent: &WriteIntent, out: &mut dyn ShardOutbox) {
-        store(cx, hash, intent);
+        store(cx, intent);
         let (voters, outcome) = (&intent.voters, CommitMessage::Outcome { commits: true });
         send_to_all(cx, voters.nodes(voters.all()), (hash, intent.attempt), &outcome, out);
     }
 
-    /// Takes the next key whose attempt or intent has ended. The caller takes all before it handles other input.
+    /// Takes the next outcome of an edit. The caller takes all before it handles other input.
     #[inline]
-    pub(crate) fn next_ended(&mut self) -> Option<(KeyHash, Option<Outcome>)> {
+    pub(crate) fn next_ended(&mut self) -> Option<(KeyHash, Outcome)> {
         self.ended.pop_front()
+    }
+
+    /// As `next_ended`, for parts.
+    #[inline]
+    pub(crate) fn next_part_event(&mut self) -> Option<(KeyHash, PartEvent)> {
+        self.part_events.pop_front()
+    }
+
+    /// Takes the keys whose attempt or intent has ended.
+    #[inline]
+    pub(crate) fn take_freed(&mut self) -> impl Iterator<Item = KeyHash> {
+        self.freed.drain(..)
     }
 
     /// The record of a request that has committed, or that its sender has given up.
@@ -251,6 +294,7 @@ impl Commit {
         for hash in cx.intents.hashes(|_| true) {
             self.end(cx, hash, None);
         }
+        self.give_up_deliveries(cx, Mono(u64::MAX));
     }
 
     /// When `on_timeout` is due.
@@ -272,8 +316,10 @@ impl Commit {
             self.on_overdue(cx, hash, out);
         }
         self.time_out_checks(cx);
+        self.give_up_deliveries(cx, now + recovery::TIMER_SLACK);
         let checks = self.attempts.iter().filter_map(|(_, attempt)| attempt.check_ends());
-        self.due = cx.intents.iter().map(|(_, intent)| intent.due).chain(checks).min();
+        let deliveries = self.deliveries.iter().map(|(_, delivery)| delivery.due());
+        self.due = cx.intents.iter().map(|(_, intent)| intent.due).chain(checks).chain(deliveries).min();
     }
 
     /// Drops the records that no message can ask for any more.

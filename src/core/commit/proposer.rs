@@ -3,12 +3,12 @@
 //! Invariants:
 //! - It commits alone only before any other node has its promise.
 //! - It aborts alone only if no recovery can commit: the owners that have not voted no are no quorum, or a recovery
-//!   needs its promise and lacks it.
+//!   needs its promise and lacks it. A secondary part may abort until its quorum is reported.
 
 use super::recovery::{AFTER_OBJECTION, WITHOUT_VOTES};
-use super::{Commit, Outcome, framed, send_to_all, waits_for_holders};
+use super::{Commit, Outcome, PartEvent, framed, send_to_all, waits_for_holders};
 use crate::context::Context;
-use crate::context::gate::intents::WriteIntent;
+use crate::context::gate::intents::{KeyEffect, WriteIntent};
 use crate::context::leases::{DOUBT_FOR, HolderVote};
 use crate::context::send_windows::WindowKind;
 use crate::context::voters::{PROPOSER, VoterSet, Voters};
@@ -18,33 +18,56 @@ use crate::origin::{OperationId, PeerShard};
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
 use crate::value::{Body, Entry, Hlc, OwnedEntry, Version};
-use crate::wire::commit::{AttemptId, CommitMessage, Objection, Prepare, Vote};
-use crate::wire::peer::{KeyRef, PeerMessage};
+use crate::wire::commit::{AttemptId, CommitMessage, KeyChange, Objection, Prepare, Role, Vote};
+use crate::wire::peer::PeerMessage;
+use smallvec::SmallVec;
 
-/// The result of some commands on this node's copy. The key has no intent, and this shard no other attempt on it.
+/// One key of a `Proposal`. The other fields are as in `KeyChange`.
+pub(crate) struct ProposedKey {
+    pub(crate) key: KeyEffect,
+    pub(crate) known: Version,
+    pub(crate) has_read: bool,
+    /// The effect as a patch of the base.
+    pub(crate) patch: Option<Vec<u8>>,
+}
+
+impl ProposedKey {
+    fn change(&self, namespace: NamespaceId) -> KeyChange<'_> {
+        let (Self { key, known, has_read, .. }, patch) = (self, self.patch.as_deref());
+        let entry = key.effect.as_ref().map(OwnedEntry::as_entry);
+        debug_assert!(entry.is_none_or(|entry| entry.version > key.base), "an effect replaces its base");
+        let effect = entry.map(|entry| patch.map_or(entry, |patch| Entry { body: Body::Value(patch), ..entry }));
+        let (base, is_patch) = (key.base, patch.is_some());
+        KeyChange { key: key.key_ref(namespace), base, known: *known, has_read: *has_read, effect, is_patch }
+    }
+}
+
+/// The result of some commands on this node's copy. No key has an intent, and this shard has no attempt with this hash.
 pub(crate) struct Proposal<'a> {
-    pub(crate) key: KeyRef<'a>,
+    /// These four are as in `Prepare`.
+    pub(crate) namespace: NamespaceId,
+    pub(crate) hash: KeyHash,
+    pub(crate) role: Role<&'a [u8]>,
+    pub(crate) quorum: u8,
     pub(crate) voters: Voters,
     /// The voters that get the `Prepare`. With this node they are a quorum.
     pub(crate) asked: VoterSet,
-    /// These four are as in `Prepare`.
-    pub(crate) quorum: u8,
-    pub(crate) base: Version,
-    pub(crate) known: Version,
-    pub(crate) has_read: bool,
-    pub(crate) effect: Option<OwnedEntry>,
-    /// The effect as a patch of the base.
-    pub(crate) patch: Option<&'a [u8]>,
+    pub(crate) keys: SmallVec<ProposedKey, 1>,
     pub(crate) records: Vec<u8>,
 }
 
 impl Proposal<'_> {
     /// The memory of its intent, which the caller must free; zero if the attempt only checks its base.
     pub(crate) fn bytes(&self) -> u64 {
-        match self.effect.as_ref().map(OwnedEntry::as_entry) {
-            None if self.records.is_empty() => 0,
-            effect => WriteIntent::bytes_for(self.key.key, effect.as_ref(), &self.records),
-        }
+        let keys = || self.keys.iter().map(|it| &it.key);
+        let is_check = self.records.is_empty() && keys().all(|key| key.effect.is_none());
+        if is_check { 0 } else { WriteIntent::bytes_for(keys(), &self.records) }
+    }
+
+    /// The bytes of its keys and effects in the `Prepare`.
+    pub(crate) fn sent_bytes(&self) -> usize {
+        let changes = self.keys.iter().map(|key| key.change(self.namespace));
+        changes.map(|change| change.key.key.len() + change.effect.map_or(0, |effect| effect.body.len())).sum()
     }
 }
 
@@ -52,7 +75,7 @@ impl Proposal<'_> {
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) id: AttemptId,
-    namespace: NamespaceId,
+    role: Role<()>,
     voters: Voters,
     started: Mono,
     has_intent: bool,
@@ -112,7 +135,8 @@ impl Attempt {
         if self.yes & voter != 0 || self.no & voter != 0 && age < DOUBT_FOR / 2 {
             HolderVote::Given
         } else if self.pending() & voter != 0 && age < LEASE {
-            HolderVote::PendingCopy
+            // No write follows a part, which would end the term of a holder that lacks it.
+            if self.role.is_part() { HolderVote::Pending } else { HolderVote::PendingCopy }
         } else {
             HolderVote::Missing
         }
@@ -129,31 +153,18 @@ impl Commit {
     /// Begins an attempt. `next_ended` reports its outcome.
     pub(crate) fn propose(&mut self, cx: &mut Context, proposal: Proposal<'_>, out: &mut dyn ShardOutbox) {
         let bytes = proposal.bytes();
-        let Proposal { key, voters, asked, quorum, base, known, has_read, effect, patch, records } = proposal;
+        let length = proposal.sent_bytes();
+        let Proposal { namespace, hash, role, quorum, voters, asked, keys, records } = proposal;
         debug_assert!(asked & PROPOSER == 0 && voters.is_quorum(asked | PROPOSER) && !voters.is_quorum(PROPOSER));
-        debug_assert!(effect.as_ref().is_none_or(|effect| effect.version > base), "an effect replaces its base");
-        let (id, now, hash) = (cx.replica.stamp(cx.now, Hlc::default()), cx.now.mono, key.hash);
-        let entry = effect.as_ref().map(OwnedEntry::as_entry);
-        let sent = entry.map(|entry| patch.map_or(entry, |patch| Entry { body: Body::Value(patch), ..entry }));
+        let (id, now) = (cx.replica.stamp(cx.now, Hlc::default()), cx.now.mono);
         let older = cx.routes.oldest().filter(|_| cx.view.other_layout.is_some());
-        let older_layout = older.map(|older| (older, older.epoch == cx.routes.epoch()));
-        let (header, is_patch, length) = (cx.header(now), patch.is_some(), sent.map_or(0, |entry| entry.body.len()));
-        let prepare = Prepare {
-            header,
-            key,
-            older_layout,
-            quorum,
-            base,
-            known,
-            has_read,
-            effect: sent,
-            is_patch,
-            records: &records,
-        };
-        let frame = framed(id, &CommitMessage::Prepare(prepare), 128 + key.key.len() + length + records.len());
+        let (header, older_layout) = (cx.header(now), older.map(|older| (older, older.epoch == cx.routes.epoch())));
+        let prepare = Prepare { header, namespace, hash, role, older_layout, quorum, records: &records, keys: &[] };
+        let mut frame = framed(id, &CommitMessage::Prepare(prepare), 64 + 96 * keys.len() + length + records.len());
+        keys.iter().for_each(|key| key.change(namespace).encode(&mut frame));
         let attempt = Attempt {
             id,
-            namespace: key.namespace,
+            role: role.map(drop),
             voters,
             started: now,
             has_intent: bytes > 0,
@@ -186,11 +197,10 @@ impl Commit {
         if attempt.has_intent {
             let intent = WriteIntent {
                 attempt: id,
-                namespace: key.namespace,
-                key: KeyBytes::from(key.key),
+                namespace,
+                role: role.map(KeyBytes::from),
                 voters: attempt.voters.clone(),
-                base,
-                effect,
+                keys: keys.into_iter().map(|it| it.key).collect(),
                 records: records.into(),
                 placed: now,
                 due: now + WITHOUT_VOTES,
@@ -261,9 +271,14 @@ impl Commit {
             self.abort_alone(cx, hash, out);
         } else if has_quorum
             && !attempt.has_promised
-            && !waits_for_holders(cx, (attempt.namespace, hash), voters, |voter| attempt.holder_vote(voter, now))
+            && !waits_for_holders(cx, hash, |voter| attempt.holder_vote(voter, now))
         {
-            self.end(cx, hash, Some(true));
+            if matches!(attempt.role, Role::Secondary(..)) {
+                let acks = self.take_attempt(cx, hash).voters.acks();
+                self.on_prepared(cx, hash, acks);
+            } else {
+                self.end(cx, hash, Some(true));
+            }
         }
     }
 
@@ -293,11 +308,9 @@ impl Commit {
         commits: Option<bool>,
         intent: Option<WriteIntent>,
     ) {
-        let attempt = self.attempts.remove(hash).expect("the caller has found it");
+        let attempt = self.take_attempt(cx, hash);
+        let is_part = attempt.role.is_part();
         debug_assert_eq!(attempt.has_intent, intent.is_some());
-        if cx.windows.is_busy() {
-            cx.windows.on_ended(attempt.flight());
-        }
         let outcome = match commits {
             Some(true) => {
                 // A recovery does not report which voters are behind.
@@ -307,6 +320,19 @@ impl Commit {
             Some(false) => attempt.abort(),
             None => Outcome::Unknown,
         };
-        self.ended.push_back((hash, Some(outcome)));
+        if is_part {
+            self.part_events.push_back((hash, PartEvent::Ended(Box::new(outcome))));
+        } else {
+            self.ended.push_back((hash, outcome));
+            self.freed.push(hash);
+        }
+    }
+
+    fn take_attempt(&mut self, cx: &mut Context, hash: KeyHash) -> Attempt {
+        let attempt = self.attempts.remove(hash).expect("the caller has found it");
+        if cx.windows.is_busy() {
+            cx.windows.on_ended(attempt.flight());
+        }
+        attempt
     }
 }

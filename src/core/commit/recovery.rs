@@ -4,7 +4,7 @@
 
 use super::ballots::{Recovery, ballot_above};
 use super::voter::Proposer;
-use super::{Commit, send, send_to_all, waits_for_holders};
+use super::{Commit, PartEvent, send, send_to_all, waits_for_holders};
 use crate::context::Context;
 use crate::context::leases::HolderVote;
 use crate::context::voters::{PROPOSER, VoterSet};
@@ -15,7 +15,7 @@ use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::owners::is_up;
 use crate::time::Mono;
-use crate::wire::commit::{AttemptId, Ballot, CommitMessage, Promise, Report};
+use crate::wire::commit::{AttemptId, Ballot, CommitMessage, Promise, ReplyRecord, Report, Role};
 use crate::wire::peer::{PeerMessage, ReplicationKind};
 use std::time::Duration;
 
@@ -38,9 +38,13 @@ const DOUBLINGS: u8 = 4;
 pub(super) const GIVE_UP_AFTER: Duration = Duration::from_mins(5);
 const _: () = assert!(GIVE_UP_AFTER.as_secs() < HINT_AGE_MAX.as_secs());
 
-/// When `voter` first looks at an intent that it places now.
-pub(super) fn first_due(now: Mono, voter: VoterSet) -> Mono {
-    now + SILENCE + STAGGER * voter.trailing_zeros().saturating_sub(1)
+/// When `voter` first looks at an intent that it places now. The sender of a secondary part gets time for the primary
+/// one, which may wait for a silent holder.
+pub(super) fn first_due<Key>(now: Mono, role: &Role<Key>, voter: VoterSet) -> Mono {
+    match role {
+        Role::Secondary(..) => now + WITHOUT_VOTES + SILENCE + STAGGER * voter.trailing_zeros(),
+        Role::Edit | Role::Primary => now + SILENCE + STAGGER * voter.trailing_zeros().saturating_sub(1),
+    }
 }
 
 /// When `voter` begins its next round, if the current one has not decided.
@@ -63,12 +67,13 @@ impl Commit {
         // A proposer that is busy, but alive, would get a recovery for each of its attempts.
         let is_heard =
             |(shard, it): (&PeerShard, &Proposer)| shard.node == voters.proposer() && now < it.heard_at + SILENCE;
+        let is_secondary = matches!(intent.role, Role::Secondary(..));
         let is_on_time = match own {
             Some(own) => age < DEADLINE_MAX && own.is_moving(cx, hash),
-            None => age < WRITE_TIMEOUT && self.proposers.iter().any(is_heard),
+            None => !is_secondary && age < WRITE_TIMEOUT && self.proposers.iter().any(is_heard),
         };
         let is_hopeless = age >= GIVE_UP_AFTER && intent.rounds > DOUBLINGS
-            || self.outcomes.is_forgotten(attempt)
+            || !is_secondary && self.outcomes.is_forgotten(attempt)
             || !voters.is_majority(voters.members(cx, |_| true));
         if is_hopeless {
             return self.end(cx, hash, None);
@@ -78,19 +83,21 @@ impl Commit {
         let is_sloppy = cx.replica.rules(intent.namespace).is_none_or(|rules| rules.mode == Mode::Sloppy);
         let intent = cx.intents.get_mut(hash).expect("it was just found");
         if is_on_time && intent.rounds == 0 {
-            intent.due = first_due(now, me);
+            intent.due = first_due(now, &intent.role, me);
             return;
         }
         intent.rounds = intent.rounds.saturating_add(1);
         intent.due = next_due(now, intent.rounds, me);
         if is_sloppy && intent.rounds > DOUBLINGS && std::mem::take(&mut intent.is_blocking) {
-            let namespace = intent.namespace;
-            cx.doubt(namespace, hash);
+            cx.doubt_keys(hash);
             cx.wake_waiters(hash);
         }
         own.into_iter().for_each(|own| own.count_silence(cx, hash));
-        if needs_proposer && own.is_some_and(|own| !own.has_promised) {
+        if (needs_proposer || is_secondary) && own.is_some_and(|own| !own.has_promised) {
             return self.abort_alone(cx, hash, out);
+        }
+        if is_secondary {
+            return self.part_events.push_back((hash, PartEvent::Overdue));
         }
         self.recover(cx, (hash, attempt), me, out);
     }
@@ -110,7 +117,9 @@ impl Commit {
         let (mut recovery, is_proposer) = (Recovery::new(ballot), attempt.actor == cx.config.actor);
         recovery.on_promise(me, &Promise { has_intent: true, is_proposer, accepted, ..Promise::default() });
         self.recoveries.insert(hash, recovery);
-        let (voters, recover) = (&intent.voters, CommitMessage::Recover { namespace: intent.namespace, ballot });
+        let record = if intent.role.is_part() { &intent.records[..] } else { &[] };
+        let (voters, recover) =
+            (&intent.voters, CommitMessage::Recover { namespace: intent.namespace, ballot, record });
         let live = voters.members(cx, |member| is_up(&cx.view, member));
         send_to_all(cx, voters.nodes(live), id, &recover, out);
     }
@@ -138,10 +147,11 @@ impl Commit {
         cx: &mut Context,
         from: PeerShard,
         id @ (hash, attempt): (KeyHash, AttemptId),
-        (namespace, ballot): (NamespaceId, Ballot),
+        (namespace, ballot, record): (NamespaceId, Ballot, &[u8]),
         out: &mut dyn ShardOutbox,
     ) {
-        if let Some(commits) = self.known_outcome(cx, id) {
+        let is_kept = ReplyRecord::all(record).any(|record| self.replies.find(record.id) == Some(record));
+        if let Some(commits) = self.known_outcome(cx, id).or(is_kept.then_some(true)) {
             return send(from, id, &CommitMessage::Outcome { commits }, out);
         }
         // A promise shows an intent, as a yes vote does. The sender asks again.
@@ -202,7 +212,7 @@ impl Commit {
             // A voter keeps no record of a plain commit. Its copy then shows the effect.
             Report::Promised(Promise { held, has_intent: false, .. })
                 if !intent.voters.is_quorum(recovery.yes_votes())
-                    && intent.effect.as_ref().is_some_and(|effect| effect.version == held) =>
+                    && intent.effects().any(|(key, effect, _)| (key.hash, effect.version) == (hash, held)) =>
             {
                 self.decide(cx, id, true, out);
             }
@@ -226,9 +236,15 @@ impl Commit {
         let Some(commits) = recovery.choice(&intent.voters) else { return };
         let (attempt, voters, ballot) = (intent.attempt, intent.voters.clone(), recovery.ballot());
         let silent = if intent.rounds > 1 { HolderVote::Missing } else { HolderVote::Pending };
-        let has_seen = recovery.promised() | recovery.yes_votes();
-        let vote_of = |voter| if has_seen & voter != 0 { HolderVote::Given } else { silent };
-        if commits && waits_for_holders(cx, (intent.namespace, hash), &voters, vote_of) {
+        // A promise makes its voter doubt the key of an edit. It does not name the keys of a part.
+        let (promised, is_part) = (recovery.promised(), intent.role.is_part());
+        let has_seen = recovery.yes_votes() | if is_part { 0 } else { promised };
+        let vote_of = |voter| match (has_seen & voter, promised & voter) {
+            (0, 0) => silent,
+            (0, _) => HolderVote::Missing,
+            _ => HolderVote::Given,
+        };
+        if commits && waits_for_holders(cx, hash, vote_of) {
             return;
         }
         if self.outcomes.get_mut(attempt, hash).is_none_or(|acceptor| acceptor.accept(ballot, commits).is_err()) {
@@ -273,15 +289,14 @@ impl Commit {
         let live = intent.voters.members(cx, |member| is_up(&cx.view, member));
         send_to_all(cx, intent.voters.nodes(live), id, &CommitMessage::Outcome { commits }, out);
         // The proposer's coordinator writes its own effect. Otherwise the voters without the intent get a copy.
-        if let Some((effect, header)) = intent.effect.as_ref().zip(header)
-            && commits
-            && attempt.actor != cx.config.actor
-        {
-            let (key, entry, kind) = (intent.key_ref(hash), effect.as_entry(), ReplicationKind::REPAIR);
-            let copy = PeerMessage::Replicate { id: copy_id, header, key, entry, fallback_for: None, kind };
+        if let Some(header) = header.filter(|_| commits && attempt.actor != cx.config.actor) {
             let lacking = live & !self.recoveries.get(&hash).map_or(0, Recovery::yes_votes);
-            for member in intent.voters.nodes(lacking).filter_map(|node| cx.member_of(node)) {
-                out.send(cx.shard_of(member, hash.partition(cx.config.partitions)), &copy);
+            for (key, entry, _) in intent.effects() {
+                let kind = ReplicationKind::REPAIR;
+                let copy = PeerMessage::Replicate { id: copy_id, header, key, entry, fallback_for: None, kind };
+                for member in intent.voters.nodes(lacking).filter_map(|node| cx.member_of(node)) {
+                    out.send(cx.shard_of(member, hash.partition(cx.config.partitions)), &copy);
+                }
             }
         }
         self.learn(cx, id, commits);

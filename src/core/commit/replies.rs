@@ -3,10 +3,10 @@
 //! Invariant: a record is dropped only by raising its sender's watermark above it, or when no attempt of that sender
 //! can be in flight. A request below the watermark never runs again.
 
+use super::recovery::GIVE_UP_AFTER;
 use crate::context::Context;
 use crate::context::gate::intents::RECORD_BYTES;
 use crate::context::ledger::Account;
-use crate::limits::{DEADLINE_MAX, MESSAGE_AGE_MAX};
 use crate::time::Mono;
 use crate::wire::commit::{ReplyRecord, RequestId};
 use std::collections::BTreeMap;
@@ -68,10 +68,10 @@ impl Replies {
         }
     }
 
-    /// Forgets the senders whose requests are past their deadlines, and too old to be admitted.
+    /// Forgets the senders for which no retry and no secondary part can ask any more.
     pub(super) fn expire(&mut self, cx: &mut Context) {
         let now = cx.now.mono;
-        for (_, mut sender) in self.0.extract_if(.., |_, it| it.used_at + DEADLINE_MAX + MESSAGE_AGE_MAX <= now) {
+        for (_, mut sender) in self.0.extract_if(.., |_, it| it.used_at + 2 * GIVE_UP_AFTER <= now) {
             cx.ledger.subtract(Account::Replies, BYTES_EACH + sender.end_below(u64::MAX));
         }
     }

@@ -7,7 +7,7 @@
 use super::recovery::first_due;
 use super::{Commit, send};
 use crate::context::Context;
-use crate::context::gate::intents::WriteIntent;
+use crate::context::gate::intents::{KeyEffect, WriteIntent};
 use crate::context::voters::Voters;
 use crate::id::{KeyBytes, KeyHash};
 use crate::limits::MESSAGE_AGE_MAX;
@@ -18,8 +18,9 @@ use crate::storage::{Full, Lookup, RECORD_SHARE};
 use crate::time::Mono;
 use crate::value::crdt::size_without_runs;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
-use crate::wire::commit::{AttemptId, CommitMessage, Objection, Prepare, ReplyRecord, Vote};
+use crate::wire::commit::{AttemptId, CommitMessage, KeyChange, Objection, Prepare, ReplyRecord, Role, Vote};
 use crate::wire::peer::{KeyRef, ReplicaState};
+use smallvec::SmallVec;
 
 /// What a voter knows of a shard that proposes.
 #[derive(Debug, Default)]
@@ -92,12 +93,12 @@ fn voters_of(cx: &Context, from: PeerShard, rules: &NamespaceRules, prepare: &Pr
         Some((older, true)) => (ring(older)?, Some(newest)),
         Some((older, false)) => (newest, Some(ring(older)?)),
     };
-    Voters::of(from.node, rings, (prepare.key.hash.partition(cx.config.partitions), rules.n), prepare.quorum)
+    Voters::of(from.node, rings, (prepare.hash.partition(cx.config.partitions), rules.n), prepare.quorum)
 }
 
 /// Checks that this copy has nothing, and has forgotten nothing, that the attempt has missed.
-fn check_base(cx: &Context, rules: &NamespaceRules, prepare: &Prepare<'_>) -> Result<(), Objection> {
-    let (&Prepare { key, base, known, has_read, .. }, slot) = (prepare, rules.slot);
+fn check_base(cx: &Context, rules: &NamespaceRules, change: &KeyChange<'_>) -> Result<(), Objection> {
+    let (&KeyChange { key, base, known, has_read, .. }, slot) = (change, rules.slot);
     let ghost = match cx.replica.peek(slot, key.hash, key.key) {
         Lookup::Found(Entry { version, .. }) | Lookup::Cold(version) => {
             return if version <= base { Ok(()) } else { Err(Objection::Conflict) };
@@ -115,16 +116,49 @@ fn check_base(cx: &Context, rules: &NamespaceRules, prepare: &Prepare<'_>) -> Re
     let is_refused =
         |it: Entry<'_>| cx.replica.may_have_forgotten(slot, &key, (it.version, it.is_lasting()), watermark);
     let is_stale = ghost.max(evicted).max(cx.replica.flushed(slot)) > known.max(base);
-    if is_stale || prepare.effect.and_then(is_refused).is_some() { Err(Objection::Conflict) } else { Ok(()) }
+    if is_stale || change.effect.and_then(is_refused).is_some() { Err(Objection::Conflict) } else { Ok(()) }
 }
 
 /// Whether this copy cannot store an effect without a pull or a load.
-fn is_behind(cx: &Context, rules: &NamespaceRules, prepare: &Prepare<'_>, effect: &Entry<'_>) -> bool {
-    match cx.replica.peek(rules.slot, prepare.key.hash, prepare.key.key) {
-        Lookup::Found(held) => held.version != prepare.base && (effect.is_large() || held.is_large()),
+fn is_behind(cx: &Context, rules: &NamespaceRules, change: &KeyChange<'_>, effect: &Entry<'_>) -> bool {
+    match cx.replica.peek(rules.slot, change.key.hash, change.key.key) {
+        Lookup::Found(held) => held.version != change.base && (effect.is_large() || held.is_large()),
         Lookup::Cold(_) => Kind::of_value(effect.value()).is_some(),
         Lookup::Ghost(_) | Lookup::Absent => effect.is_large(),
     }
+}
+
+/// Checks that this copy of a partition may vote. `is_read`: the proposer reads the layout in which it is an owner.
+fn check_ready(cx: &Context, rules: &NamespaceRules, hash: KeyHash, is_read: bool) -> Result<(), Objection> {
+    let partition = hash.partition(cx.config.partitions);
+    match cx.state_under(rules, partition) {
+        _ if !cx.has_partition(partition) => Err(Objection::OtherView),
+        ReplicaState::Fallback => Err(Objection::OtherView),
+        // No read relies on the other layout before its owners are ready.
+        ReplicaState::Syncing | ReplicaState::SloppyOnly if is_read => Err(Objection::Unready),
+        ReplicaState::Ready | ReplicaState::Syncing | ReplicaState::SloppyOnly => Ok(()),
+    }
+}
+
+/// Checks one key of a `Prepare`. Returns it for the intent, and whether this copy is behind.
+fn check_key(cx: &mut Context, rules: &NamespaceRules, change: &KeyChange<'_>) -> Result<(KeyEffect, bool), Objection> {
+    let key = &change.key;
+    if cx.intents.covering(key.hash).is_some() || cx.locks.contains(key.hash) {
+        return Err(Objection::Conflict);
+    }
+    check_base(cx, rules, change)?;
+    let effect = match &change.effect {
+        Some(patch) if change.is_patch => Some(cx.replica.patched(rules.slot, key, patch).ok_or(Objection::Conflict)?),
+        effect => effect.as_ref().map(OwnedEntry::from),
+    };
+    let entry = effect.as_ref().map(OwnedEntry::as_entry);
+    match entry.as_ref().map_or(Ok(()), |entry| check_fits(cx, rules, key, entry)) {
+        Ok(()) => {}
+        Err(Unfit::TooLarge) => return Err(Objection::TooLarge),
+        Err(Unfit::Full(_)) => return Err(Objection::Full),
+    }
+    let is_behind = entry.is_some_and(|entry| is_behind(cx, rules, change, &entry));
+    Ok((KeyEffect { hash: key.hash, key: KeyBytes::from(key.key), base: change.base, effect }, is_behind))
 }
 
 impl Commit {
@@ -136,7 +170,7 @@ impl Commit {
         prepare: &Prepare<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        let (KeyRef { namespace, hash, .. }, id) = (prepare.key, (prepare.key.hash, attempt));
+        let id @ (hash, _) = (prepare.hash, attempt);
         if cx.intents.of(hash, attempt).is_some() {
             return;
         }
@@ -151,7 +185,7 @@ impl Commit {
         } else {
             self.try_intent(cx, from, attempt, prepare).map_or_else(Vote::No, |is_behind| Vote::Yes { is_behind })
         };
-        let writes = prepare.effect.is_some() || !prepare.records.is_empty();
+        let writes = !prepare.records.is_empty() || prepare.changes().flatten().any(|change| change.effect.is_some());
         match vote {
             _ if !writes => {}
             Vote::Yes { is_behind } if cx.promises.has_barrier() => {
@@ -160,7 +194,7 @@ impl Commit {
             Vote::Yes { .. } => {}
             Vote::No(_) | Vote::Repeated(_) => {
                 self.proposers.entry(from).and_modify(|proposer| proposer.refused = proposer.refused.max(attempt));
-                cx.doubt(namespace, hash);
+                prepare.changes().flatten().for_each(|change| cx.doubt(prepare.namespace, change.key.hash));
             }
         }
         send(from, id, &CommitMessage::Vote(vote), out);
@@ -174,60 +208,56 @@ impl Commit {
         attempt: AttemptId,
         prepare: &Prepare<'_>,
     ) -> Result<bool, Objection> {
-        let (key, now) = (&prepare.key, cx.now.mono);
-        let rules = cx.admit_peer(&prepare.header, key).map_err(|_| Objection::OtherView)?;
+        let (&Prepare { namespace, hash, role, .. }, now) = (prepare, cx.now.mono);
+        let admitted = cx.admit_peer(&prepare.header, &KeyRef { namespace, hash, key: &[] });
+        let rules = admitted.map_err(|_| Objection::OtherView)?;
         let voters = voters_of(cx, from, &rules, prepare).ok_or(Objection::OtherView)?;
-        let me = voters.bit(cx.view.me);
-        match cx.state_under(&rules, key.hash.partition(cx.config.partitions)) {
-            _ if me == 0 => return Err(Objection::OtherView),
-            ReplicaState::Fallback => return Err(Objection::OtherView),
-            // No read relies on the other layout before its owners are ready.
-            ReplicaState::Syncing | ReplicaState::SloppyOnly if voters.readers() & me != 0 => {
-                return Err(Objection::Unready);
-            }
-            ReplicaState::Ready | ReplicaState::Syncing | ReplicaState::SloppyOnly => {}
-        }
-        let is_decided_elsewhere =
-            self.outcomes.is_forgotten(attempt) || self.outcomes.get(attempt, key.hash).is_some();
-        if is_decided_elsewhere || cx.intents.get(key.hash).is_some() || cx.locks.contains(key.hash) {
+        let me = Some(voters.bit(cx.view.me)).filter(|me| *me != 0).ok_or(Objection::OtherView)?;
+        check_ready(cx, &rules, hash, voters.readers() & me != 0)?;
+        let is_decided_elsewhere = self.outcomes.is_forgotten(attempt) || self.outcomes.get(attempt, hash).is_some();
+        if is_decided_elsewhere || cx.intents.covering(hash).is_some() {
             return Err(Objection::Conflict);
         }
-        check_base(cx, &rules, prepare)?;
-        let effect = match &prepare.effect {
-            Some(patch) if prepare.is_patch => {
-                Some(cx.replica.patched(rules.slot, key, patch).ok_or(Objection::Conflict)?)
+        let (mut keys, mut is_behind) = (SmallVec::<KeyEffect, 1>::new(), false);
+        for change in prepare.changes() {
+            let change = change.map_err(|_| Objection::OtherView)?;
+            if role.is_part() {
+                check_ready(cx, &rules, change.key.hash, true)?;
             }
-            Some(effect) => Some(OwnedEntry::from(effect)),
-            None if prepare.records.is_empty() => {
+            let (key, lags) = check_key(cx, &rules, &change)?;
+            is_behind |= lags;
+            keys.push(key);
+        }
+        match (role, &keys[..]) {
+            (Role::Edit, [key]) if key.hash == hash && key.effect.is_none() && prepare.records.is_empty() => {
                 cx.stats.replica_reads += 1;
-                cx.replica.sample_use(key.hash);
+                cx.replica.sample_use(hash);
                 return Ok(false);
             }
-            None => None,
-        };
-        let entry = effect.as_ref().map(OwnedEntry::as_entry);
-        let bytes = WriteIntent::bytes_for(key.key, entry.as_ref(), prepare.records);
-        match entry.as_ref().map_or(Ok(()), |entry| check_fits(cx, &rules, key, entry)) {
-            Err(Unfit::TooLarge) => return Err(Objection::TooLarge),
-            Ok(()) if cx.make_room_for(bytes) => {}
-            Ok(()) | Err(Unfit::Full(_)) => return Err(Objection::Full),
+            (Role::Edit, [key]) if key.hash == hash => {}
+            (Role::Edit, _) => return Err(Objection::OtherView),
+            // A reader would find some effects here before the others.
+            _ if is_behind => return Err(Objection::Unready),
+            _ => {}
         }
-        let is_behind = entry.is_some_and(|entry| is_behind(cx, &rules, prepare, &entry));
+        let bytes = WriteIntent::bytes_for(keys.iter(), prepare.records);
+        if !cx.make_room_for(bytes) {
+            return Err(Objection::Full);
+        }
         let intent = WriteIntent {
             attempt,
-            namespace: key.namespace,
-            key: KeyBytes::from(key.key),
+            namespace,
+            role: role.map(KeyBytes::from),
             voters,
-            base: prepare.base,
-            effect,
+            keys,
             records: prepare.records.into(),
             placed: now,
-            due: first_due(now, me),
+            due: first_due(now, &role, me),
             rounds: 0,
             is_blocking: true,
         };
         self.wake_at(intent.due);
-        cx.place_intent(key.hash, intent, bytes);
+        cx.place_intent(hash, intent, bytes);
         Ok(is_behind)
     }
 

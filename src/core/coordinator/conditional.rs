@@ -284,7 +284,7 @@ impl Coordinator {
         let (value, expiry) = match &conditional.change {
             ConditionalOp::Mutate { mutation, new_ttl } => {
                 let input = MutationInput { bytes: mutation, new_ttl: *new_ttl, found, known, proof, draft };
-                return evaluate_mutation(cx, subject, input);
+                return evaluate_mutation(cx, (subject.slot, &subject.key_ref(), subject.copies), input);
             }
             ConditionalOp::Put { value, ttl } => {
                 let value = plain(live, value)?;

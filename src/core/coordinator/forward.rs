@@ -180,7 +180,8 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) {
         if BatchLog::is_replay(reply.id) {
-            return self.on_replay_reply(cx, reply);
+            self.on_replay_reply(cx, reply);
+            return self.on_resolved(cx, reply, out);
         }
         let id = OperationId(reply.id);
         match self.requests.get(id) {

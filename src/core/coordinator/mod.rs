@@ -159,7 +159,7 @@ impl Coordinator {
 
     /// Whether this node still coordinates a request that began at or before `since`.
     pub(crate) fn has_request_since(&self, since: Mono) -> bool {
-        self.requests.coordinated().any(|(_, started)| started <= since)
+        self.requests.coordinated().any(|(_, started)| started <= since) || self.edits.has_delivery_since(since)
     }
 
     /// The partitions of the reads and writes that this node coordinates.

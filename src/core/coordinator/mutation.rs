@@ -10,7 +10,7 @@ use super::admission::expiry_in;
 use super::conditional::evaluation::{Answer, Change, Draft, Evaluation};
 use super::derived::{ReadProof, advance_in};
 use super::large::{needs_btree, rejected};
-use super::request::{Refused, RequestKey, refused};
+use super::request::{Refused, refused};
 use super::write::Expiry;
 use crate::context::Context;
 use crate::context::routes::Route;
@@ -58,10 +58,10 @@ pub(super) struct Mutated {
 /// Runs a mutation on the quorum's value merged with the local one, or on the draft.
 pub(super) fn evaluate_mutation(
     cx: &mut Context,
-    subject: &RequestKey,
+    (slot, key, copies): (NamespaceSlot, &KeyRef<'_>, u8),
     input: MutationInput<'_>,
 ) -> Result<Evaluation, Refused> {
-    let (answer, version, new) = apply_mutation(cx, subject.slot, &subject.key_ref(), subject.copies, input)?;
+    let (answer, version, new) = apply_mutation(cx, slot, key, copies, input)?;
     let Some(Mutated { value, patch, expiry, at }) = new else {
         return Ok(Evaluation::Unchanged(Answer::value(Status::Ok, version, answer)));
     };

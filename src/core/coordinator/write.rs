@@ -28,7 +28,7 @@ use crate::scratch::Scratch;
 use crate::storage::{LocalCopy, Pin, Put, PutOptions, Reserve};
 use crate::time::{Mono, Wall};
 use crate::value::join::wins;
-use crate::value::{Entry, Hlc, OwnedEntry, Version};
+use crate::value::{Body, Entry, Hlc, OwnedEntry, Version};
 use crate::view::View;
 use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::{Refusal, ReplicaState, Replicated};
@@ -86,6 +86,13 @@ impl<'a> NewWrite<'a> {
     #[inline]
     pub(super) fn plain(value: Option<&'a [u8]>, expiry: Expiry) -> Self {
         Self { value, expiry, stamp: Stamp::Newest, patch: None, answer: None, is_edit: false, is_committed: false }
+    }
+
+    /// The write of an entry that an attempt has committed.
+    pub(super) fn committed(entry: &Entry<'a>, patch: Option<&'a [u8]>) -> Self {
+        let value = if let Body::Value(value) = entry.body { Some(value) } else { None };
+        let plain = Self::plain(value, entry.expires_at.map_or(Expiry::Never, Expiry::At));
+        Self { stamp: Stamp::Reserved(entry.version), patch, is_committed: true, ..plain }
     }
 }
 

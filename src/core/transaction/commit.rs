@@ -4,7 +4,8 @@
 //! |---|---|
 //! | only reads | `Read` for each key |
 //! | uses one key | `Apply`, on the condition that the key is unchanged |
-//! | any other, or one that has met conflicts | `Lock` for each key; `Log`; `Write` for each effect; `Forget` |
+//! | uses several keys | `Prepare` for each part, and `Finish` for each secondary one |
+//! | is very large, or has met conflicts | `Lock` for each key; `Log`; `Write` for each effect; `Forget` |
 //!
 //! Invariants:
 //! - `Rerun`, and every `Abort` but `Unknown` and `Lost`, mean that nothing was written.
@@ -13,6 +14,7 @@
 use super::absent::Usage;
 use super::drafts::{Key, Transaction};
 use super::host::{Host, Response, call};
+use super::parts::ByParts;
 use super::step::{KeyState, ScriptTimes, Step};
 use super::{Draft, EFFECT_BYTES_MAX, WINDOW_STEPS};
 use crate::value::Version;
@@ -67,6 +69,8 @@ struct Survey {
     has_long_effect: bool,
     /// A quorum has not reported the state of a used key.
     is_unconfirmed: bool,
+    /// That is so for a key which its owner may have evicted.
+    may_miss_value: bool,
 }
 
 /// The result of a read of the absent keys.
@@ -122,6 +126,8 @@ impl Transaction {
             all.changes = (all.changes.0 + count, all.changes.1 + bytes);
             all.has_long_effect |= draft.has_long_effect(&limits);
             all.is_unconfirmed |= !slot.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_confirmed);
+            all.may_miss_value |= draft.base().is_some()
+                && slot.snapshot.as_ref().is_some_and(|it| it.may_be_evicted && !it.is_confirmed);
         })
         .await;
         all
@@ -151,6 +157,30 @@ impl Transaction {
         }
         if is_optimistic && survey.used == 1 && !survey.has_long_effect {
             return self.apply(host, deadline).await;
+        }
+        let may_have_parts = is_optimistic && !survey.has_long_effect;
+        if let Some(mut parts) = may_have_parts.then(|| self.parts(host, survey.used)).flatten() {
+            if survey.may_miss_value {
+                if self.read_bases(host, deadline).await? == Verdict::Rerun {
+                    return Ok(Verdict::Rerun);
+                }
+                parts = self.parts(host, survey.used).unwrap_or(parts);
+            }
+            match self.commit_parts(host, &parts, deadline).await? {
+                ByParts::Committed(verdict) => return Ok(verdict),
+                ByParts::Conflict(_) if self.gives_way && self.conflicts + 1 >= CONFLICTS_MAX => {
+                    return Err(Abort::Timeout);
+                }
+                ByParts::Conflict(key) => {
+                    self.conflicts += u32::from(self.read_bases(host, deadline).await? != Verdict::Rerun);
+                    self.contended.get_or_insert(key);
+                    return Ok(Verdict::Rerun);
+                }
+                ByParts::Declined if self.gives_way => return Err(Abort::Timeout),
+                ByParts::Declined => {}
+            }
+        } else if self.gives_way && !is_optimistic && !survey.has_locks {
+            return Err(Abort::Timeout);
         }
         let (lease, mut checked) = (self.lease(survey.changes), None);
         loop {
@@ -215,6 +245,11 @@ impl Transaction {
         let is_stale = self.is_stale(host).await || absence != Absence::Holds;
         self.conflicts += u32::from(is_stale);
         Ok(if is_stale { Verdict::Rerun } else { Verdict::Committed { acks: None } })
+    }
+
+    /// As `validate`, for the keys that an attempt with effects has read. The reads wait for the intents of others.
+    async fn read_bases<H: Host>(&mut self, host: &H, deadline: u64) -> Result<Verdict, Abort<H::Error>> {
+        self.validate(host, &Survey { is_unconfirmed: true, ..Survey::default() }, deadline).await
     }
 
     /// Reads the absent keys that the attempt has used. A key that has changed moves into a slot, and is stale there.

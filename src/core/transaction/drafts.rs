@@ -47,7 +47,7 @@ pub(super) struct Snapshot {
     /// A quorum reported it during this transaction.
     pub(super) is_confirmed: bool,
     /// See `KeyState::may_be_evicted`.
-    may_be_evicted: bool,
+    pub(super) may_be_evicted: bool,
 }
 
 impl Snapshot {
@@ -124,6 +124,8 @@ pub struct Transaction {
     pub(super) rules: BTreeMap<NamespaceId, Rules>,
     /// How many attempts without locks have met a conflict.
     pub(super) conflicts: u32,
+    /// See `giving_way`.
+    pub(super) gives_way: bool,
     /// How many attempts have ended their program after the deadline.
     pub(super) late_attempts: u32,
     /// The first key that an attempt has found changed or locked.
@@ -176,6 +178,7 @@ impl Transaction {
             absent: AbsentKeys::new(nonce),
             rules: BTreeMap::new(),
             conflicts: 0,
+            gives_way: false,
             late_attempts: 0,
             contended: None,
             times: None,
@@ -194,6 +197,13 @@ impl Transaction {
     #[must_use]
     pub fn with_limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
+    }
+
+    /// Makes it end with `Abort::Timeout` where it would take locks after conflicts or a refusal. Its sender can split
+    /// the work instead.
+    #[must_use]
+    pub fn giving_way(self) -> Self {
+        Self { gives_way: true, ..self }
     }
 
     /// See `with_limits`.

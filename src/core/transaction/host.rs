@@ -1,8 +1,10 @@
 //! The interface of a transaction to the network and the clock of its sender.
 
-use super::Key;
 use super::step::Step;
+use super::{Finishing, Key};
+use crate::wire::commit::RequestNumbers;
 use bytes::Bytes;
+use std::{cell::RefCell, rc::Rc};
 
 /// One step for a host to send.
 #[derive(Clone, Debug)]
@@ -54,6 +56,16 @@ pub trait Host {
 
     /// The node in the sender's process.
     fn own_node(&self, key: &Key) -> Option<Self::Node>;
+
+    /// The result of `step::part_of` for the first `copies` owners of a key, and whether the sender's node is one of
+    /// them. `None` without a layout.
+    fn part_of(&self, key: &Key, copies: u8) -> Option<(u64, bool)>;
+
+    /// The ids of this sender's commits by parts.
+    fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>>;
+
+    /// As `send_unawaited`, and passes each reply to `finishing`.
+    fn finish(&self, calls: Vec<Call<Self::Node>>, finishing: Rc<Finishing>);
 
     /// Sends the steps concurrently, and returns their results in the same order.
     fn send(&self, calls: Vec<Call<Self::Node>>)

@@ -1,15 +1,16 @@
-//! Transactions over any keys: draft, lock, log, write (transaction/README.md).
+//! Transactions over any keys: drafts, and their commit (transaction/README.md).
 //!
 //! The sender of a transaction, the Redis gateway or the simulator, runs a program on private drafts and commits them:
 //! - `draft`: one key's value with the transaction's changes
 //! - `changes`: the changed elements of a draft
 //! - `effect`: the difference between a draft and its base, and how an owner applies it
 //! - `drafts`: a [`Transaction`], with the drafts of all its keys; `absent`: those of its keys that have no value
-//! - `commit`, with `locking`, `log` and `writing`: validates, locks, logs and writes. It is an `async fn` over a
-//!   [`Host`], and needs no runtime.
+//! - `commit`: chooses the way of an attempt. It is an `async fn` over a [`Host`], and needs no runtime.
+//! - `parts`: the usual way, through the votes of the commit
+//! - `locking`, `log` and `writing`: the way with locks
 //! - `step`: the requests that it sends to shards, and their replies
 //!
-//! The owner's side is `coordinator::transactions`.
+//! The owner's side is `coordinator::transactions`, and `coordinator::edits` for parts.
 
 mod absent;
 mod changes;
@@ -20,6 +21,7 @@ pub(crate) mod effect;
 mod host;
 mod locking;
 mod log;
+mod parts;
 mod writing;
 
 pub mod remote;
@@ -33,6 +35,7 @@ pub use commit::{Abort, Verdict};
 pub use draft::{Draft, DraftError, Stored};
 pub use drafts::{Access, Key, Transaction};
 pub use host::{Call, CallError, Host, Response};
+pub use parts::Finishing;
 
 use crate::limits::VALUE_BYTES_MAX;
 use std::time::Duration;

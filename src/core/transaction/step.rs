@@ -3,6 +3,10 @@
 //! Only nodes and administrators may send them, because a step carries versions, and a log names any namespace.
 //! Integers are big-endian.
 
+mod part;
+
+pub use part::{PartKey, PartRefusal, PartRequest, PartStep, part_of};
+
 use super::effect::Effect;
 use super::remote::Try;
 use crate::id::{NamespaceId, TransactionId};
@@ -10,6 +14,7 @@ use crate::time::Wall;
 use crate::value::crdt::Reader;
 use crate::value::mutation::put;
 use crate::value::{Hlc, Version};
+use part::{FINISH, PREPARE, RESOLVE};
 
 const PEEK: u8 = 1;
 const READ: u8 = 2;
@@ -152,12 +157,14 @@ pub enum Step<'a> {
     },
     /// Drops a batch log, because all its effects are written.
     Forget(TransactionId),
+    /// A step of a commit by parts.
+    Part(PartStep<'a>),
 }
 
 /// Whether an encoded step may change an entry.
 #[inline]
 pub fn writes(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(APPLY | TIMED_APPLY | OVERWRITE | WRITE)))
+    matches!(step.first(), Some(&(APPLY | TIMED_APPLY | OVERWRITE | WRITE | PREPARE)))
 }
 
 /// Whether an encoded step goes to the key's deciding owner.
@@ -167,7 +174,7 @@ pub fn is_decided(step: &[u8]) -> bool {
 
 /// Whether an encoded step may be sent again although an earlier attempt may have run.
 pub fn is_repeatable(step: &[u8]) -> bool {
-    !matches!(step.first(), Some(&(APPLY | TIMED_APPLY)))
+    !matches!(step.first(), Some(&(APPLY | TIMED_APPLY | PREPARE)))
 }
 
 /// Whether the deciding owner counts a vote that an encoded step carries.
@@ -201,7 +208,7 @@ pub(crate) fn with_urgency(step: &[u8], urgency: Urgency) -> Option<Vec<u8>> {
 }
 
 /// The index of the part that an encoded `Write` has, and whether it is the last; `None` for any other step.
-pub fn part_of(step: &[u8]) -> Option<(u32, bool)> {
+pub fn delta_part(step: &[u8]) -> Option<(u32, bool)> {
     let Step::Write { effect: Effect::Part { index, is_last, .. }, .. } = Step::decode(step)? else { return None };
     Some((index, is_last))
 }
@@ -314,6 +321,7 @@ impl<'a> Step<'a> {
             Self::Apply { effect, .. } | Self::Write { effect, .. } => effect.bytes(),
             Self::Log { writes, .. } => writes.len(),
             Self::Try(attempt) => attempt.mutation.len(),
+            Self::Part(PartStep::Prepare(request)) => request.keys.len(),
             _ => 0,
         };
         let mut out = Writer(Vec::with_capacity(128 + payload));
@@ -338,6 +346,7 @@ impl<'a> Step<'a> {
                 out.u8(LOG).id(id).u8(part).u8(parts).u32(replay_after_ms).raw(writes)
             }
             Self::Forget(id) => out.u8(FORGET).id(id),
+            Self::Part(ref step) => step.encode(&mut out),
         };
         out.0
     }
@@ -386,6 +395,7 @@ impl<'a> Step<'a> {
                 writes: rest.0,
             },
             FORGET => Self::Forget(id(rest)?),
+            tag @ (PREPARE | FINISH | RESOLVE) => Self::Part(PartStep::decode(tag, rest)?),
             _ => return None,
         })
     }
@@ -445,6 +455,8 @@ pub struct Rules {
     pub has_merge_rules: bool,
     /// The merge rules are those for sessions.
     pub has_sessions: bool,
+    /// The owners of a key, if transactions can commit by parts now; otherwise 0.
+    pub part_copies: u8,
 }
 
 /// The body of the reply to `Peek`, `Read`, `Lock`, and an `Apply` that met a conflict.
@@ -488,10 +500,11 @@ impl<'a> KeyState<'a> {
             large_from,
             has_merge_rules,
             has_sessions,
+            part_copies,
         } = self.rules;
         out.u64(self.now.0).u32(value_max).optional(ttl_default).optional(ttl_max);
         out.u8(write_quorum)
-            .u8(u8::from(is_durable) | u8::from(has_merge_rules) << 1 | u8::from(has_sessions) << 2)
+            .u8(u8::from(is_durable) | u8::from(has_merge_rules) << 1 | u8::from(has_sessions) << 2 | part_copies << 3)
             .u64(flushed.0)
             .optional(Some(large_from.into()))
             .revision(self.revision)
@@ -520,6 +533,7 @@ impl<'a> KeyState<'a> {
                 write_quorum: rest.u8()?,
                 has_merge_rules: rest.0.first()? & 2 != 0,
                 has_sessions: rest.0.first()? & 4 != 0,
+                part_copies: rest.0.first()? >> 3,
                 is_durable: rest.u8()? & 1 != 0,
                 flushed: Hlc(rest.u64()?),
                 large_from: optional(rest)?.and_then(|bytes| bytes.try_into().ok()).unwrap_or(u32::MAX),

@@ -302,6 +302,11 @@ impl<'a> Decoder<'a> {
         Ok(Self { fields: fields.map_err(|_| DecodeError::Malformed("a frame is a MessagePack array"))?, rest })
     }
 
+    /// The bytes after the elements that were read.
+    pub(super) fn unread(&self) -> &'a [u8] {
+        self.rest
+    }
+
     /// Whether another element follows: fields added by newer versions are optional for older frames.
     pub fn has_more(&self) -> bool {
         self.fields > 0

@@ -27,6 +27,9 @@ pub trait Port {
     /// Whether each key of a namespace has one owner, which needs no disk. Most writes are then answered at once.
     fn has_sole_owners(&self, namespace: NamespaceId) -> bool;
 
+    /// Whether a read in this namespace sees each acknowledged write. Otherwise no order of writes can be promised.
+    fn is_exact(&self, namespace: NamespaceId) -> bool;
+
     /// Prefetches the entries of `keys`, each with whether it is written. Then calls `work`, which submits requests for
     /// them. It does not call `work` if the node cannot coordinate in this namespace now.
     fn run(

@@ -57,6 +57,12 @@ impl<C: Convert + Default + 'static> ShardPort<C> {
         self.port.has_sole_owners(namespace)
     }
 
+    /// See `Port::is_exact`.
+    #[inline]
+    pub(crate) fn is_exact(&self, namespace: NamespaceId) -> bool {
+        self.port.is_exact(namespace)
+    }
+
     /// Opens a group, with the requests that `submit` adds. `None`: the node cannot coordinate now. Each of `keys`
     /// comes with whether it is written.
     #[inline]

@@ -11,9 +11,11 @@ use futures_util::{StreamExt, future::join_all, stream};
 use meshwork_client::{Error, FirstAttempt, LogHolder, Mesh, Namespace, TransactionHost};
 use meshwork_core::pipeline::Convert;
 use meshwork_core::time::Wall;
-use meshwork_core::transaction::{Call, CallError, Host, Key, Response};
+use meshwork_core::transaction::{Call, CallError, Finishing, Host, Key, Response};
+use meshwork_core::wire::commit::RequestNumbers;
 use meshwork_core::wire::port::WRITE_MS;
 use meshwork_core::wire::{self, Op, ReadPurpose, ReplyBody, Status};
+use std::hash::{BuildHasher, RandomState};
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 /// So many steps enter the port at once. One call of `send` has a few such slices in flight.
@@ -73,6 +75,7 @@ struct Parts {
     port: Option<ShardPort<StepConverter>>,
     /// The steps that wait for `FORGET_DELAY`.
     forgets: RefCell<Vec<Call<LogHolder>>>,
+    numbers: Rc<RefCell<RequestNumbers>>,
 }
 
 impl StepHost {
@@ -84,6 +87,7 @@ impl StepHost {
             namespace: mesh.namespace("default"),
             port,
             forgets: RefCell::default(),
+            numbers: Rc::new(RequestNumbers::new(RandomState::new().hash_one(())).into()),
         }))
     }
 
@@ -139,6 +143,19 @@ impl Host for StepHost {
 
     fn own_node(&self, key: &Key) -> Option<LogHolder> {
         self.0.client.log_holders(key, true).pop()
+    }
+
+    fn part_of(&self, key: &Key, copies: u8) -> Option<(u64, bool)> {
+        self.0.client.part_of(key, copies)
+    }
+
+    fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>> {
+        self.0.numbers.clone()
+    }
+
+    fn finish(&self, calls: Vec<Call<LogHolder>>, finishing: Rc<Finishing>) {
+        let host = self.clone();
+        scheduler::spawn(async move { host.send(calls).await.iter().flatten().for_each(|it| finishing.on_reply(it)) });
     }
 
     async fn send(&self, calls: Vec<Call<LogHolder>>) -> Vec<StepResult> {

@@ -38,6 +38,7 @@ use crate::server::logins::Login;
 use crate::server::multi::{Queue, Watches};
 use crate::server::pipeline::CONCURRENT_MAX;
 use crate::server::transaction::{Job, JobKind, Transactions};
+use crate::server::write_groups::WriteGroups;
 use crate::server::{Shared, config, flush, info};
 use crate::spare;
 use bytes::{Bytes, BytesMut};
@@ -119,6 +120,7 @@ pub(crate) struct Connection {
     account: Rc<Account>,
     /// The current limit of commands that run concurrently.
     concurrent: usize,
+    write_groups: WriteGroups,
     /// The last command, which saves the table lookup when a client repeats it.
     last: Cell<Option<&'static Command>>,
     /// The last subcommand of `CLIENT`.
@@ -168,6 +170,7 @@ impl Connection {
             is_discarded: false,
             redirects: Redirects::default(),
             concurrent: CONCURRENT_FIRST,
+            write_groups: WriteGroups::default(),
             last: Cell::new(None),
             subcommand: None,
             is_checked: false,

@@ -30,6 +30,7 @@ mod shared;
 mod stats;
 mod threads;
 mod transaction;
+mod write_groups;
 
 use crate::Options;
 use crate::exec::COMMAND_TIMEOUT;

@@ -1,5 +1,6 @@
 //! Connections without a socket, for the benchmark of counts. They have the steps that a simple command takes on a real
 //! connection: the parser, the command table, the order of a pipeline, the slots and the encoding of replies.
+//! They run no transaction, so their pipelines have the relaxed order.
 
 use crate::commands::row::Request;
 use crate::commands::table::find;
@@ -65,8 +66,8 @@ impl OfflineConnection {
             if self.running.is_some() || self.requests.is_empty() {
                 return;
             }
-            let (group, independent) = (port.0.open(), &self.requests[..independent_prefix(&self.requests)]);
-            let count = submit(&group, batch, independent, false, None).count;
+            let (group, independent) = (port.0.open(), &self.requests[..independent_prefix(&self.requests, false)]);
+            let count = submit(&group, batch, independent, None, None).count;
             self.running = Some((group, count));
         }
     }

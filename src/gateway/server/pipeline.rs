@@ -1,10 +1,10 @@
-//! Runs a pipeline's commands on keys, concurrently where the pipeline has a run of like commands.
+//! Runs a pipeline's commands on keys, and returns their replies in order.
 //!
-//! Replies are always in request order. Concurrent commands share packets, and wait for the mesh once.
-//! `meshwork_core::pipeline::Order` decides which commands wait for the earlier ones.
+//! Adjacent reads run concurrently, and a write runs alone. Adjacent writes would each wait for a round trip, so they
+//! run as one transaction instead (`write_groups`, `same_key_prefix`).
 //!
-//! Several adjacent commands on one key would each wait for a round trip. They run as one transaction instead, which
-//! sends the key's owner one change (`same_key_prefix`).
+//! With a relaxed order, like writes run concurrently too. `meshwork_core::pipeline::Order` then decides which
+//! commands wait for the earlier ones.
 
 use crate::commands::row::{Handler, KeyCommand, Request};
 use crate::commands::run;
@@ -61,8 +61,8 @@ pub(crate) fn same_key_prefix(requests: &[Request]) -> usize {
     }
 }
 
-/// How many of the first requests may run concurrently: commands on keys that form one run.
-pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
+/// How many of the first requests may run concurrently: reads, or without `orders_writes` any run.
+pub(crate) fn independent_prefix(requests: &[Request], orders_writes: bool) -> usize {
     let limit = requests.len().min(CONCURRENT_MAX);
     if limit < 2 || !is_data(&requests[0]) {
         return limit.min(1);
@@ -71,8 +71,8 @@ pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
     let reads = requests[..limit].iter().take_while(|request| is_data(request) && !request.0.writes).count();
     let is_set =
         |request @ (command, arguments): &Request| is_data(request) && command.access(arguments) == Access::Set;
-    if reads == limit || reads > 0 && !is_set(&requests[reads]) {
-        return reads;
+    if orders_writes || reads == limit || reads > 0 && !is_set(&requests[reads]) {
+        return reads.max(1);
     }
     ORDER.with_borrow_mut(|order| {
         order.begin();
@@ -88,20 +88,27 @@ pub(crate) fn independent_prefix(requests: &[Request]) -> usize {
 
 /// Runs the first of these commands on keys, one or more, and returns their replies. With `only_sequential` it runs
 /// none, unless they begin with a simple command whose key has one owner.
-pub(crate) async fn run(ctx: &Context<'_>, requests: &[Request], only_sequential: bool) -> Vec<Reply> {
+pub(crate) async fn run(
+    ctx: &Context<'_>,
+    requests: &[Request],
+    only_sequential: bool,
+    orders_writes: bool,
+) -> Vec<Reply> {
     let port = ctx.port();
     let sequential = port.and_then(|port| port::sequential(ctx, port, requests));
     if only_sequential && (sequential.is_none() || requests[0].0.simple(&requests[0].1).is_none()) {
         return Vec::new();
     }
-    let candidates = sequential.unwrap_or_else(|| &requests[..independent_prefix(requests)]);
+    let candidates = sequential.unwrap_or_else(|| &requests[..independent_prefix(requests, orders_writes)]);
     let (count, _reservation) = admit(ctx, candidates).await;
     let has_simple = |requests: &[Request]| requests.iter().any(|(command, _)| command.may_be_simple());
     match (port, &requests[..count]) {
-        (Some(port), admitted) if has_simple(admitted) => port::run(ctx, port, admitted, sequential.is_some()).await,
+        (Some(port), admitted) if has_simple(admitted) => {
+            port::run(ctx, port, admitted, sequential.map(|_| orders_writes)).await
+        }
         (_, [one]) => vec![run_command(ctx, one).await],
         (_, admitted) => {
-            let count = if sequential.is_some() { independent_prefix(admitted) } else { admitted.len() };
+            let count = if sequential.is_some() { independent_prefix(admitted, orders_writes) } else { admitted.len() };
             join_all(admitted[..count].iter().map(|request| run_command(ctx, request))).await
         }
     }
@@ -157,11 +164,11 @@ async fn read_at_one_moment(ctx: &Context<'_>, keys: Vec<&Bytes>, handler: KeyCo
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::commands::table::find;
 
-    fn requests(lines: &[&str]) -> Vec<Request> {
+    pub(in crate::server) fn requests(lines: &[&str]) -> Vec<Request> {
         let request = |line: &&str| {
             let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
             (find(&words[0]).expect("a command"), words)
@@ -197,7 +204,7 @@ mod tests {
             (&["SET a 1", "LMOVE b c LEFT LEFT"], 1),
             (&["GET a"], 1),
         ] {
-            assert_eq!(independent_prefix(&requests(lines)), count, "{lines:?}");
+            assert_eq!(independent_prefix(&requests(lines), false), count, "{lines:?}");
         }
     }
 
@@ -225,8 +232,8 @@ mod tests {
         ] {
             let [one, other] = ["a", "b"].map(|key| line.replace('@', key));
             for neighbour in [&other, "GET b", "SET b 1"] {
-                assert_eq!(independent_prefix(&requests(&[&one, neighbour])), 1, "{one}, {neighbour}");
-                assert_eq!(independent_prefix(&requests(&[neighbour, &one])), 1, "{neighbour}, {one}");
+                assert_eq!(independent_prefix(&requests(&[&one, neighbour]), false), 1, "{one}, {neighbour}");
+                assert_eq!(independent_prefix(&requests(&[neighbour, &one]), false), 1, "{neighbour}, {one}");
             }
         }
     }

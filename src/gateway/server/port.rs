@@ -33,14 +33,19 @@ pub(super) fn sequential<'a>(ctx: &Context<'_>, port: &ShardPort, requests: &'a 
 }
 
 /// Runs the first of these commands, one or more, and returns their replies. They are independent of each other,
-/// unless they are `is_sequential`.
-pub(super) async fn run(ctx: &Context<'_>, port: &ShardPort, requests: &[Request], is_sequential: bool) -> Vec<Reply> {
+/// unless they are `sequential`, which has the argument for `independent_prefix`.
+pub(super) async fn run(
+    ctx: &Context<'_>,
+    port: &ShardPort,
+    requests: &[Request],
+    sequential: Option<bool>,
+) -> Vec<Reply> {
     let keys = requests.iter().map(|(command, words)| (words.get(1).map_or(&[][..], |it| it), command.writes));
     let pending = port.begin(ctx.namespace.id(), keys, |group, batch| {
-        submit(group, batch, requests, is_sequential, (requests.len() > 1).then(Instant::now))
+        submit(group, batch, requests, sequential, (requests.len() > 1).then(Instant::now))
     });
     let Some(pending) = pending else {
-        let independent = &requests[..independent_prefix(requests)];
+        let independent = &requests[..independent_prefix(requests, sequential == Some(true))];
         return Box::pin(join_all(independent.iter().map(|request| run_command(ctx, request)))).await;
     };
     let memory_without_wait = pending.memory_if_answered();
@@ -64,7 +69,7 @@ pub(super) fn submit(
     group: &Group<Converter>,
     batch: &mut dyn PortBatch,
     requests: &[Request],
-    is_sequential: bool,
+    sequential: Option<bool>,
     begun: Option<Instant>,
 ) -> Submitted {
     let (mut at, mut end, mut are_done) = (0, requests.len(), true);
@@ -77,8 +82,11 @@ pub(super) fn submit(
                 false
             }
         };
-        if !is_done && std::mem::take(&mut are_done) && is_sequential {
-            end = at + independent_prefix(&requests[at..]);
+        if !is_done
+            && std::mem::take(&mut are_done)
+            && let Some(orders_writes) = sequential
+        {
+            end = at + independent_prefix(&requests[at..], orders_writes);
         }
         at += 1;
         let may_be_late = is_done && !is_short(request) || at.is_multiple_of(CLOCK_EVERY);
@@ -126,7 +134,7 @@ mod tests {
         for (status, commands) in [(Status::Ok, 3), (Status::Overloaded { retry_after_ms: 20 }, 2)] {
             let slots = Rc::new(ReplySlots::default());
             let requests = [set("a"), set("b"), set("a")];
-            let submitted = submit(&slots.open(), &mut Answering(slots.clone(), status), &requests, true, None);
+            let submitted = submit(&slots.open(), &mut Answering(slots.clone(), status), &requests, Some(false), None);
             assert_eq!(submitted.count, commands, "{status:?}");
         }
     }

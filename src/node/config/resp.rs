@@ -34,6 +34,8 @@ pub struct RespSection {
     pub lists_mesh_clients: bool,
     /// Whether each command of a Redis pipeline waits for the one before it.
     pub orders_all_commands: bool,
+    /// Whether other clients see the writes of a Redis pipeline in their order.
+    pub orders_writes: bool,
     /// How long the Redis port keeps serving after SIGTERM.
     pub stop_delay: Duration,
     /// The time limit of a script or transaction at the Redis port.
@@ -75,10 +77,11 @@ pub(super) fn read(read: &Reader<'_>) -> Result<RespSection, ConfigError> {
             _ => Err("take \"node\" or \"mesh\"".to_owned()),
         })?,
         orders_all_commands: read.parsed("resp.pipeline_order", |text| match text {
-            "runs" => Ok(false),
+            "writes" | "runs" => Ok(false),
             "complete" => Ok(true),
-            _ => Err("take \"runs\" or \"complete\"".to_owned()),
+            _ => Err("take \"writes\", \"runs\" or \"complete\"".to_owned()),
         })?,
+        orders_writes: read.text("resp.pipeline_order").is_none_or(|order| order != "runs"),
         stop_delay: read.parsed("resp.stop_delay", |text| match quantity::parse_duration(text)? {
             delay if delay > Duration::from_secs(300) => Err("take a time from \"0s\" to \"5m\"".to_owned()),
             delay => Ok(delay),

@@ -429,11 +429,11 @@ pub(crate) const SETTINGS: &[Setting] = &[
     setting(
         "resp.pipeline_order",
         Kind::Text,
-        Some("\"runs\""),
+        Some("\"writes\""),
         "",
-        "\"runs\": a command of a pipeline waits for the earlier ones, except within a run of reads, of one unconditional \
-         command, or of plain GET and SET. \"complete\": it always waits, which costs a round trip between nodes for each \
-         command.",
+        "\"writes\": other clients see the writes of a pipeline in their order, and adjacent reads run concurrently. \
+         \"runs\": adjacent writes of one kind may show in any order, which suits bulk loads. \"complete\": each command \
+         waits for the one before it, which costs a round trip between nodes.",
     ),
     setting(
         "resp.databases",

@@ -63,6 +63,10 @@ impl Port for ShardPort {
         self.worker_ref.borrow().sole_owners.contains(&namespace)
     }
 
+    fn is_exact(&self, namespace: NamespaceId) -> bool {
+        !self.worker_ref.borrow().inexact.contains(&namespace)
+    }
+
     fn run(
         &self,
         namespace: NamespaceId,

@@ -239,7 +239,9 @@ impl Worker {
     pub(crate) fn coordinate(&mut self, now: Now, caller: Caller, hash: KeyHash, request: &Request<'_>) {
         self.out.request_stats.begin(now.mono, caller, request);
         if self.out.shared.change_log.is_on() {
-            self.out.watched_writes.begin(caller, request);
+            for (namespace, changed) in self.out.watched_writes.begin(caller, request) {
+                self.out.note_change(namespace, changed);
+            }
         }
         self.out.traces.coordinates(now.mono, caller, request);
         self.out.set_caller(Some(LinkId(caller.link)));

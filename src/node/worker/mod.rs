@@ -102,6 +102,8 @@ pub(crate) struct Worker {
     pub(crate) durable: BTreeSet<NamespaceId>,
     /// See `Port::has_sole_owners`.
     pub(crate) sole_owners: BTreeSet<NamespaceId>,
+    /// See `Port::is_exact`.
+    pub(crate) inexact: BTreeSet<NamespaceId>,
     /// The layout that is read.
     pub(crate) layout: Option<LayoutName>,
     pub(crate) access: NamespaceAcl,
@@ -162,6 +164,7 @@ impl Worker {
             drained: false,
             durable: BTreeSet::new(),
             sole_owners: BTreeSet::new(),
+            inexact: BTreeSet::new(),
             layout: None,
             access: NamespaceAcl::default(),
             settings,
@@ -374,6 +377,8 @@ impl Worker {
         let is_one_node = view.ring.as_ref().is_some_and(|ring| ring.width() == 1);
         let sole = view.namespaces.iter().filter(|(_, it)| (is_one_node || it.n == 1) && !it.ack.is_durable());
         self.sole_owners = sole.map(|(id, _)| id).collect();
+        let inexact = view.namespaces.iter().filter(|(_, it)| it.r + it.w <= it.n || !it.regions.is_empty());
+        self.inexact = inexact.map(|(id, _)| id).collect();
         self.layout = view.ring.as_ref().map(|ring| ring.name());
         let access = NamespaceAcl::of(&view);
         // Shard 0 publishes the ACL, because it gets each view first.

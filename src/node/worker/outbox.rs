@@ -562,10 +562,10 @@ impl ShardOutbox for Outbox {
     fn reply(&mut self, caller: Caller, reply: &Reply<'_>) {
         debug_assert_eq!(caller.id, reply.id);
         self.traces.replies(caller, reply.status);
-        if !self.watched_writes.is_empty()
-            && let Some((namespace, changed)) = self.watched_writes.end(self.now, caller, reply)
-        {
-            self.note_change(namespace, changed);
+        if !self.watched_writes.is_empty() {
+            for (namespace, changed) in self.watched_writes.end(self.now, caller, reply) {
+                self.note_change(namespace, changed);
+            }
         }
         if let ReplyBody::Value { value, .. } = reply.body
             && value.len() > SMALL_REPLY

@@ -3,7 +3,8 @@
 //!
 //! A write is logged when its reply leaves. So a watcher that then reads the key finds this write or a newer one. A
 //! write with an unknown outcome is logged again after its timeout, because it may be applied late. Failed conditional
-//! writes, and mutations that changed nothing, are not logged.
+//! writes, and mutations that changed nothing, are not logged. The secondary part of a transaction is logged when its
+//! sender commits it, or else after its timeout.
 //!
 //! A watcher polls every node. It learns of each write from the node that the writer was connected to. The log itself
 //! is `shared::change_log`.
@@ -17,9 +18,11 @@ use meshwork_core::{
     limits::WRITE_TIMEOUT,
     namespace::NamespaceTable,
     time::Mono,
+    transaction::step::{self, PartStep, Step},
     value::{Mutation, MutationResult, NoOpAnswers, Version},
     wire::{
         client::{Op, Reply, ReplyBody, Request, Status},
+        commit::{RequestId, Role},
         control::ControlReply,
         watch::{self, Changed, Position, Watch},
     },
@@ -45,32 +48,58 @@ impl WatchedWrite {
     }
 }
 
+/// A request that writes.
+#[derive(Debug)]
+struct OpenRequest {
+    /// Only the part of a transaction has several.
+    writes: Vec<WatchedWrite>,
+    /// The results of its mutation that mean that it changed nothing.
+    no_op: Option<NoOpAnswers>,
+    /// The transaction, if it is a secondary part.
+    transaction: Option<RequestId>,
+}
+
 /// The writes in flight on one thread.
 #[derive(Debug, Default)]
 pub(crate) struct WatchedWrites {
-    /// Each mutation is kept with the results that mean that it changed nothing.
-    open: HashMap<Caller, (WatchedWrite, Option<NoOpAnswers>)>,
-    /// Writes that may be applied after their reply, or whose caller has left, with the time at which to log them.
-    late: VecDeque<(Mono, WatchedWrite)>,
+    open: HashMap<Caller, OpenRequest>,
+    /// Writes that may be applied after their reply, or whose caller has left, with the time at which to log them. That
+    /// of a secondary part has its transaction.
+    late: VecDeque<(Mono, WatchedWrite, Option<RequestId>)>,
 }
 
 impl WatchedWrites {
-    /// Starts to track a request, if it is a write.
-    pub(crate) fn begin(&mut self, caller: Caller, request: &Request<'_>) {
-        if request.writes() {
-            let deletes = match request.op {
-                Op::Transact { step } => meshwork_core::transaction::step::deletes(step),
-                op => matches!(op, Op::Delete { .. }),
-            };
-            let no_op = match request.op {
-                Op::Mutate { mutation, .. } => Mutation::decode(mutation).as_ref().map(NoOpAnswers::of),
-                _ => None,
-            };
-            self.open.insert(
-                caller,
-                (WatchedWrite { namespace: request.namespace, key: request.key.into(), deletes }, no_op),
-            );
-        }
+    /// Starts to track a request, if it is a write. Returns the changes to log now, if it commits secondary parts.
+    pub(crate) fn begin(&mut self, caller: Caller, request: &Request<'_>) -> Vec<(NamespaceId, Changed)> {
+        let write = |key: &[u8], deletes| WatchedWrite { namespace: request.namespace, key: key.into(), deletes };
+        let (mut no_op, mut transaction) = (None, None);
+        let writes = match request.op {
+            Op::Transact { step } if let Some(Step::Part(step)) = Step::decode(step) => match step {
+                PartStep::Prepare(part) => {
+                    transaction = (part.role != Role::Primary).then_some(part.id);
+                    part.keys().flatten().filter_map(|it| Some(write(it.key, it.deletes()?))).collect()
+                }
+                PartStep::Finish { id, commits } => {
+                    let ended;
+                    (ended, self.late) = self.late.drain(..).partition(|(.., of)| *of == Some(id));
+                    return ended
+                        .into_iter()
+                        .filter(|_| commits)
+                        .map(|(_, write, _)| write.into_change(None))
+                        .collect();
+                }
+                PartStep::Resolve(_) => return Vec::new(),
+            },
+            _ if !request.writes() => return Vec::new(),
+            Op::Transact { step } => vec![write(request.key, step::deletes(step))],
+            Op::Mutate { mutation, .. } => {
+                no_op = Mutation::decode(mutation).as_ref().map(NoOpAnswers::of);
+                vec![write(request.key, false)]
+            }
+            op => vec![write(request.key, matches!(op, Op::Delete { .. }))],
+        };
+        self.open.insert(caller, OpenRequest { writes, no_op, transaction });
+        Vec::new()
     }
 
     /// Whether no write is in flight.
@@ -79,36 +108,36 @@ impl WatchedWrites {
         self.open.is_empty()
     }
 
-    /// Ends the tracking of a request when its reply leaves. Returns the change to log now, if any.
-    pub(crate) fn end(&mut self, now: Mono, caller: Caller, reply: &Reply<'_>) -> Option<(NamespaceId, Changed)> {
-        let (writing, no_op) = self.open.remove(&caller)?;
-        if let (Some(no_op), ReplyBody::Value { value, .. }) = (no_op, reply.body)
-            && MutationResult::decode(value).is_some_and(|answer| no_op.contains(&answer))
-        {
-            return None;
+    /// Ends the tracking of a request when its reply leaves. Returns the changes to log now.
+    pub(crate) fn end(&mut self, now: Mono, caller: Caller, reply: &Reply<'_>) -> Vec<(NamespaceId, Changed)> {
+        let Some(OpenRequest { writes, no_op, transaction }) = self.open.remove(&caller) else { return Vec::new() };
+        let is_no_op = matches!((no_op, reply.body), (Some(no_op), ReplyBody::Value { value, .. })
+            if MutationResult::decode(value).is_some_and(|answer| no_op.contains(&answer)));
+        if is_no_op || reply.status != Status::Ok && !reply.maybe_applied && reply.status != Status::Unknown {
+            return Vec::new();
         }
-        let version = match reply.body {
-            ReplyBody::Written { version } if reply.status == Status::Ok => Some(version),
-            ReplyBody::Value { version, .. } if writing.deletes => Some(version),
-            _ => None,
+        if reply.status != Status::Ok || transaction.is_some() {
+            self.late.extend(writes.iter().map(|write| (now + WRITE_TIMEOUT, write.clone(), transaction)));
+        }
+        let change = |write: WatchedWrite| {
+            let version = match reply.body {
+                ReplyBody::Written { version } if reply.status == Status::Ok => Some(version),
+                ReplyBody::Value { version, .. } if write.deletes => Some(version),
+                _ => None,
+            };
+            write.into_change(version)
         };
-        if reply.status != Status::Ok && !reply.maybe_applied && reply.status != Status::Unknown {
-            return None;
-        }
-        if reply.status != Status::Ok {
-            self.late.push_back((now + WRITE_TIMEOUT, writing.clone()));
-        }
-        Some(writing.into_change(version))
+        writes.into_iter().filter(|_| transaction.is_none()).map(change).collect()
     }
 
     /// Schedules the writes of a disconnected caller for logging, because they may still be applied.
     pub(crate) fn lost(&mut self, now: Mono, link: u64) {
-        let gone = self.open.extract_if(|caller, _| caller.link == link);
-        self.late.extend(gone.map(|(_, (writing, _))| (now + WRITE_TIMEOUT, writing)));
+        let gone = self.open.extract_if(|caller, _| caller.link == link).flat_map(|(_, request)| request.writes);
+        self.late.extend(gone.map(|write| (now + WRITE_TIMEOUT, write, None)));
     }
 
     fn take_late(&mut self, now: Mono) -> Option<WatchedWrite> {
-        self.late.pop_front_if(|(at, _)| *at <= now).map(|(_, writing)| writing)
+        self.late.pop_front_if(|(at, ..)| *at <= now).map(|(_, write, _)| write)
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) async fn run(args: NodeArgs, output: Output) -> Result<(), Failure> {
     options.allows_plaintext = config.resp.allows_plaintext;
     options.lists_mesh_clients = config.resp.lists_mesh_clients;
     options.orders_all_commands = config.resp.orders_all_commands;
+    options.orders_writes = config.resp.orders_writes;
     options.sentinel_masters.clone_from(&config.resp.sentinel_masters);
     options.hostname.clone_from(&config.resp.hostname);
     options.access = Some(Access { certificates: files.clone(), tokens: config.resp.tokens.clone() });

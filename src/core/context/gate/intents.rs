@@ -3,14 +3,15 @@
 //!
 //! | request at an intent | does |
 //! |---|---|
-//! | copy of a plain write that the effect would replace | waits for the outcome (`acceptor::waits`) |
+//! | plain write, at the intent of a part | waits for the outcome; a copy does so in `acceptor::waits` |
+//! | copy of a plain write that an edit would replace | the same |
 //! | any other plain write, listing, draft | passes |
 //! | edit that uses the commit | waits in its key's turn |
 //! | any other | waits for the outcome, and is refused after 250 ms |
 //!
-//! Invariant: a key has at most one intent.
+//! Invariant: at most one intent covers a key.
 
-use super::lock_table::LockTable;
+use super::lock_table::{KEPT_ENTRIES, LockTable, spread};
 use super::locks::Class;
 use super::queue::Reason;
 use super::{LockPassage, waiting};
@@ -25,28 +26,48 @@ use crate::storage::NamespaceSlot;
 use crate::time::Mono;
 use crate::transaction::step::Step;
 use crate::value::{Entry, Hlc, OwnedEntry, Version};
-use crate::wire::commit::{AttemptId, ReplyRecord};
+use crate::wire::Request;
+use crate::wire::commit::{AttemptId, ReplyRecord, RequestId, Role};
 use crate::wire::peer::{KeyRef, Replicated};
+use hashbrown::HashTable;
+use smallvec::SmallVec;
 use std::time::Duration;
 
 /// How long a request waits at an intent. No read lasts longer.
 pub(crate) const INTENT_WAIT: Duration = READ_TIMEOUT;
 /// The memory of a kept reply beside its bytes, even if it is the first of its sender.
 pub(crate) const RECORD_BYTES: u64 = 256;
-/// The memory of an intent beside its key, effect and records. It covers the state of a recovery.
-const INTENT_BYTES: u64 = 512;
+/// The memory of an intent beside its keys and records. It covers the state of a recovery.
+const INTENT_BYTES: u64 = 320;
+/// The memory of a key in an intent, beside its name and its effect.
+const KEY_BYTES: u64 = 192;
+
+/// One key of an intent.
+#[derive(Debug)]
+pub(crate) struct KeyEffect {
+    pub(crate) hash: KeyHash,
+    pub(crate) key: KeyBytes,
+    pub(crate) base: Version,
+    /// The new entry; `None` if there is none, or it is stored.
+    pub(crate) effect: Option<OwnedEntry>,
+}
+
+impl KeyEffect {
+    pub(crate) fn key_ref(&self, namespace: NamespaceId) -> KeyRef<'_> {
+        KeyRef { namespace, hash: self.hash, key: &self.key }
+    }
+}
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct WriteIntent {
     pub(crate) attempt: AttemptId,
     pub(crate) namespace: NamespaceId,
-    pub(crate) key: KeyBytes,
+    pub(crate) role: Role<KeyBytes>,
     pub(crate) voters: Voters,
-    pub(crate) base: Version,
-    /// The new entry; `None` if there is none, or it is stored.
-    pub(crate) effect: Option<OwnedEntry>,
-    /// See `ReplyRecord::all`.
+    /// An edit has one.
+    pub(crate) keys: SmallVec<KeyEffect, 1>,
+    /// See `ReplyRecord::all`. A part has one, with the id of its transaction.
     pub(crate) records: Box<[u8]>,
     pub(crate) placed: Mono,
     /// When the next recovery begins.
@@ -59,21 +80,30 @@ pub(crate) struct WriteIntent {
 
 impl WriteIntent {
     /// The memory of an intent with these contents.
-    pub(crate) fn bytes_for(key: &[u8], effect: Option<&Entry<'_>>, records: &[u8]) -> u64 {
-        let contents = key.len() + effect.map_or(0, |effect| effect.body.len()) + records.len();
-        INTENT_BYTES + contents as u64 + RECORD_BYTES * ReplyRecord::all(records).count() as u64
+    pub(crate) fn bytes_for<'a>(keys: impl Iterator<Item = &'a KeyEffect>, records: &[u8]) -> u64 {
+        let of_effect = |key: &KeyEffect| key.effect.as_ref().map_or(0, |effect| effect.as_entry().body.len());
+        let of_keys: u64 = keys.map(|key| KEY_BYTES + (key.key.len() + of_effect(key)) as u64).sum();
+        INTENT_BYTES + of_keys + records.len() as u64 + RECORD_BYTES * ReplyRecord::all(records).count() as u64
     }
 
-    pub(crate) fn key_ref(&self, hash: KeyHash) -> KeyRef<'_> {
-        KeyRef { namespace: self.namespace, hash, key: &self.key }
+    /// The keys that have an effect, each with its base.
+    pub(crate) fn effects(&self) -> impl Iterator<Item = (KeyRef<'_>, Entry<'_>, Version)> {
+        self.keys.iter().filter_map(|it| Some((it.key_ref(self.namespace), it.effect.as_ref()?.as_entry(), it.base)))
+    }
+
+    /// The transaction of a part.
+    pub(crate) fn transaction(&self) -> Option<RequestId> {
+        ReplyRecord::all(&self.records).next().filter(|_| self.role.is_part()).map(|record| record.id)
     }
 }
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct WriteIntents {
-    /// Each with the memory that it is charged for.
+    /// By the hash of its attempt, each with the memory that it is charged for.
     intents: LockTable<(WriteIntent, u64)>,
+    /// The keys of parts, each with the hash of its attempt.
+    part_keys: HashTable<(KeyHash, KeyHash)>,
     /// The attempts whose proposers have sent the committed entry.
     committed: Vec<(KeyHash, AttemptId)>,
 }
@@ -88,6 +118,16 @@ impl WriteIntents {
         self.intents.len()
     }
 
+    /// The intent that covers a key.
+    #[inline]
+    pub(crate) fn covering(&self, hash: KeyHash) -> Option<&WriteIntent> {
+        if self.is_empty() {
+            return None;
+        }
+        self.get(self.part_keys.find(spread(hash), |(key, _)| *key == hash).map_or(hash, |(_, part)| *part))
+    }
+
+    /// The intent whose attempt has this hash.
     #[inline]
     pub(crate) fn get(&self, hash: KeyHash) -> Option<&WriteIntent> {
         self.intents.get(hash).map(|(intent, _)| intent)
@@ -105,15 +145,22 @@ impl WriteIntents {
     /// Whether requests wait at this key.
     #[inline]
     pub(crate) fn blocks(&self, hash: KeyHash) -> bool {
-        self.get(hash).is_some_and(|intent| intent.is_blocking)
+        self.covering(hash).is_some_and(|intent| intent.is_blocking)
+    }
+
+    /// Whether plain writes wait at this key. One that passed a part could be acknowledged before the transaction
+    /// commits, although it follows the transaction.
+    #[inline]
+    pub(crate) fn blocks_writes(&self, hash: KeyHash) -> bool {
+        self.covering(hash).is_some_and(|intent| intent.is_blocking && intent.role.is_part())
     }
 
     /// The version of a blocking effect that would replace a write of `version`, although its attempt has not read it.
     #[inline]
     pub(crate) fn effect_above(&self, key: &KeyRef<'_>, version: Version) -> Option<Version> {
-        let has_missed = |it: &&WriteIntent| it.is_blocking && version > it.base && it.key_ref(key.hash) == *key;
-        let effect = self.get(key.hash).filter(has_missed)?.effect.as_ref()?;
-        (version < effect.version).then_some(effect.version)
+        let mut effects = self.covering(key.hash).filter(|intent| intent.is_blocking)?.effects();
+        let (_, effect, base) = effects.find(|(own, ..)| own == key)?;
+        (base < version && version < effect.version).then_some(effect.version)
     }
 
     /// All of them, in no useful order.
@@ -148,27 +195,54 @@ impl Context {
         self.locks.contains(hash) || self.intents.blocks(hash)
     }
 
-    /// Places an intent on a key that has none. The caller has freed `bytes`.
+    /// Places an intent on keys that have none. The caller has freed `bytes`.
     pub(crate) fn place_intent(&mut self, hash: KeyHash, intent: WriteIntent, bytes: u64) {
-        debug_assert!(!self.locks.contains(hash), "a lock excludes an intent");
         self.ledger.add(Account::Intents, bytes);
-        self.in_use().enter(hash);
+        for key in &intent.keys {
+            debug_assert!(!self.locks.contains(key.hash), "a lock excludes an intent");
+            debug_assert!(self.intents.covering(key.hash).is_none(), "at most one intent covers a key");
+            self.in_use().enter(key.hash);
+            if intent.role.is_part() {
+                self.intents.part_keys.insert_unique(spread(key.hash), (key.hash, hash), |(key, _)| spread(*key));
+            }
+        }
         self.intents.intents.insert(hash, (intent, bytes));
     }
 
-    /// Removes the intent of a key. The caller stores a committed effect before the waiters resume.
+    /// Removes an intent. The caller stores committed effects before the waiters resume.
     pub(crate) fn take_intent(&mut self, hash: KeyHash) -> Option<WriteIntent> {
+        self.wake_waiters(hash);
         let (intent, bytes) = self.intents.intents.remove(hash)?;
         self.ledger.subtract(Account::Intents, bytes);
-        self.in_use().leave(hash);
-        self.wake_waiters(hash);
+        for key in &intent.keys {
+            self.in_use().leave(key.hash);
+        }
+        if intent.role.is_part() {
+            let part_keys = &mut self.intents.part_keys;
+            for key in &intent.keys {
+                part_keys.find_entry(spread(key.hash), |it| *it == (key.hash, hash)).expect("it was entered").remove();
+            }
+            if part_keys.is_empty() {
+                part_keys.shrink_to(KEPT_ENTRIES, |(key, _)| spread(*key));
+            }
+        }
         Some(intent)
+    }
+
+    /// Serves the keys of an intent under no read lease (`doubt`).
+    pub(crate) fn doubt_keys(&mut self, hash: KeyHash) {
+        let Some(intent) = self.intents.get(hash) else { return };
+        let namespace = intent.namespace;
+        Vec::from_iter(intent.keys.iter().map(|it| it.hash)).into_iter().for_each(|key| self.doubt(namespace, key));
     }
 
     /// Resumes the requests that wait at an intent.
     pub(crate) fn wake_waiters(&mut self, hash: KeyHash) {
-        if self.waiters.has_waiters((hash, Reason::Lock)) {
-            self.locks.report_end(hash);
+        let part = self.intents.get(hash).filter(|intent| intent.role.is_part());
+        for hash in part.iter().flat_map(|part| &part.keys).map(|key| key.hash).chain([hash]) {
+            if self.waiters.has_waiters((hash, Reason::Lock)) {
+                self.locks.report_end(hash);
+            }
         }
     }
 
@@ -210,13 +284,16 @@ impl Context {
         if !self.intents.blocks(classified.hash) {
             return LockPassage::Passes;
         }
+        let is_plain_write = match &classified.intent {
+            Intent::Step(_, step) => step.as_ref().is_some_and(Step::is_plain_write),
+            intent => matches!(intent, Intent::Write { .. }),
+        };
         let class = match classified.intent {
+            _ if is_plain_write && !self.intents.blocks_writes(classified.hash) => return LockPassage::Passes,
+            _ if is_plain_write => Class::Plain,
             Intent::Read | Intent::Query(_) | Intent::Vote { .. } => Class::Plain,
             Intent::Replace(..) | Intent::Mutate { .. } => Class::Edit,
             Intent::Step(_, Some(Step::Lock(request))) => Class::Lock(request.id),
-            Intent::Step(_, Some(ref step @ Step::Apply { .. })) if step.is_plain_write() => {
-                return LockPassage::Passes;
-            }
             Intent::Step(_, Some(Step::Read { .. } | Step::Apply { .. } | Step::Write { .. })) => Class::Edit,
             Intent::Step(..) | Intent::Write { .. } | Intent::Inspect | Intent::List { .. } => {
                 return LockPassage::Passes;
@@ -227,5 +304,13 @@ impl Context {
             true => LockPassage::Waits,
             false => LockPassage::Refused { is_lock: matches!(class, Class::Lock(_)) },
         }
+    }
+
+    /// Queues the request of a part at the lock or the intent of one of its keys. Returns `false` if it has waited for
+    /// `INTENT_WAIT` at all its keys together.
+    pub(crate) fn wait_as_part(&mut self, hash: KeyHash, origin: Origin, request: &Request<'_>) -> bool {
+        let longest = self.waiters.resumed_limit().map_or(INTENT_WAIT, |until| until.since(self.now.mono));
+        let (sender, encode) = waiting(self.now.mono, origin, request);
+        self.wait_for_end(hash, (Class::Edit, longest), sender, encode)
     }
 }

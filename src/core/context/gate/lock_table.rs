@@ -7,7 +7,7 @@ use hashbrown::HashTable;
 /// The table shrinks when its capacity exceeds this multiple of its entries.
 const SPARE_FACTOR: usize = 8;
 /// The table keeps this capacity, so that small transactions do not resize it.
-const KEPT_ENTRIES: usize = 256;
+pub(super) const KEPT_ENTRIES: usize = 256;
 
 /// A map from key hashes. Its values are boxed, so that a resize moves only 16 bytes for each.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ impl<T> Default for LockTable<T> {
 
 /// The high bits of a key hash choose its shard, so the table must not rely on them.
 #[inline]
-fn spread(hash: KeyHash) -> u64 {
+pub(super) fn spread(hash: KeyHash) -> u64 {
     hash.0.wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 

@@ -222,6 +222,11 @@ impl WaitQueue {
         self.resumed.is_some_and(|(at, _)| at == place)
     }
 
+    /// The time limit with which the current frame has waited at any place.
+    pub(super) fn resumed_limit(&self) -> Option<Mono> {
+        self.resumed?.1
+    }
+
     /// The time limit with which the current frame has waited at this place.
     pub(super) fn kept_limit(&self, place: Place) -> Option<Mono> {
         self.resumed.filter(|(at, _)| *at == place)?.1

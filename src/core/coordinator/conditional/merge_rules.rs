@@ -56,7 +56,8 @@ pub(super) fn evaluate_as_mutation(
     subject: &RequestKey,
     input: MutationInput<'_>,
 ) -> Result<Evaluation, Refused> {
-    let Evaluation::Change(change) = evaluate_mutation(cx, subject, input)? else {
+    let Evaluation::Change(change) = evaluate_mutation(cx, (subject.slot, &subject.key_ref(), subject.copies), input)?
+    else {
         unreachable!("a delta always makes a value")
     };
     Ok(Evaluation::Change(Change { answer: None, is_edit: false, ..change }))

@@ -2,8 +2,9 @@
 
 use super::routing::reachable;
 use super::{Edit, Phase};
-use crate::commit::{Proposal, Unfit, check_fits};
+use crate::commit::{Proposal, ProposedKey, Unfit, check_fits};
 use crate::context::Context;
+use crate::context::gate::intents::KeyEffect;
 use crate::context::ledger::Account;
 use crate::context::voters::commit_quorum;
 use crate::coordinator::Coordinator;
@@ -25,7 +26,7 @@ use crate::storage::{Full, is_flushed};
 use crate::value::large::{Large, has_deltas};
 use crate::value::{Entry, OwnedEntry, Version};
 use crate::wire::client::{QuorumInfo, Reply, Status};
-use crate::wire::commit::ReplyRecord;
+use crate::wire::commit::{ReplyRecord, Role};
 use crate::wire::frame::Decoder;
 use bytes::BytesMut;
 use std::collections::VecDeque;
@@ -174,11 +175,12 @@ pub(super) fn repeat_reply(cx: &mut Context, origin: Origin, reply: &[u8], out: 
 /// Checks that this node can keep the intent of a proposal, and store its effect.
 fn check_room(cx: &mut Context, rules: &NamespaceRules, proposal: &Proposal<'_>, answers: u64) -> Result<(), Refused> {
     let too_large = || refused(Status::TooLarge, "key and value are too large for this node's memory limit");
-    if let Some(effect) = proposal.effect.as_ref().map(OwnedEntry::as_entry) {
+    let key = &proposal.keys[0].key;
+    if let Some(effect) = key.effect.as_ref().map(OwnedEntry::as_entry) {
         if rules.ack.is_durable() && cx.config.disk && cx.replica.is_disk_behind(effect.value().is_empty()) {
             return Err(refused(Status::Overloaded { retry_after_ms: 100 }, DISK_BEHIND));
         }
-        check_fits(cx, rules, &proposal.key, &effect).map_err(|unfit| match unfit {
+        check_fits(cx, rules, &key.key_ref(proposal.namespace), &effect).map_err(|unfit| match unfit {
             Unfit::TooLarge => too_large(),
             Unfit::Full(full) => Refused(Status::OutOfMemory, cx.replica.out_of_memory(rules.slot, full.message())),
         })?;
@@ -250,17 +252,21 @@ impl Coordinator {
         });
         let seen = found.map(|found| found.version).max(basis.newest).unwrap_or_default();
         let base = seen.max(cx.replica.flushed(subject.slot));
-        let proposal = Proposal {
-            key: subject.key_ref(),
-            asked: reachable(cx, &voters),
-            voters,
-            quorum: commit_quorum(&rules),
-            base,
+        let key = ProposedKey {
+            key: KeyEffect { hash: subject.hash, key: subject.key, base, effect },
             // Only a read shows what the other owners have forgotten.
             known: if basis.newest.is_some() { known } else { base },
             has_read: basis.newest.is_some(),
-            effect,
-            patch: patch.as_ref().and_then(Option::as_deref).filter(|_| cx.view.other_layout.is_none()),
+            patch: patch.flatten().filter(|_| cx.view.other_layout.is_none()),
+        };
+        let proposal = Proposal {
+            namespace: subject.namespace,
+            hash: subject.hash,
+            role: Role::Edit,
+            quorum: commit_quorum(&rules),
+            asked: reachable(cx, &voters),
+            voters,
+            keys: [key].into(),
             records: group.records,
         };
         if let Err(why) = check_room(cx, &rules, &proposal, group.answer_bytes as u64) {

@@ -8,6 +8,7 @@
 //! - `group`: runs the edits, and proposes their effect
 //! - `outcome`: writes a committed effect and replies, or goes on after an abort
 //! - `retries`: repeats a forwarded edit at another owner
+//! - `parts`, `part_keys`: the parts of transactions, which need no turn
 //!
 //! Invariants:
 //! - A turn has one read, attempt or write at a time. So no attempt builds on an uncommitted one.
@@ -16,11 +17,13 @@
 
 mod group;
 mod outcome;
+mod part_keys;
+mod parts;
 mod retries;
 mod routing;
 
 pub(super) use outcome::without_commit;
-pub(super) use routing::{Standing, knows_commit};
+pub(super) use routing::{Standing, knows_commit, part_copies};
 
 use super::Coordinator;
 use super::admission::{not_loaded, on_begun};
@@ -39,13 +42,16 @@ use crate::id::{KeyHash, NodeId};
 use crate::limits::READ_TIMEOUT;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
-use crate::storage::{LocalCopy, Lookup};
+use crate::rng::Rng;
+use crate::storage::{LocalCopy, Lookup, NamespaceSlot};
 use crate::time::Mono;
 use crate::transaction::RETRY_WHEN_UNLOCKED;
 use crate::value::Version;
 use crate::wire::client::{Condition, QuorumInfo, Status};
+use crate::wire::commit::RequestNumbers;
+use crate::wire::peer::KeyRef;
 use group::Basis;
-use retries::RequestNumbers;
+use parts::OpenPart;
 use routing::Contention;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -117,6 +123,7 @@ struct Turn {
 pub(super) struct Edits {
     commit: Commit,
     turns: LockTable<Turn>,
+    parts: LockTable<OpenPart>,
     /// The turns that may go on, once the requests that have waited at their keys are resumed.
     ready: Vec<KeyHash>,
     /// No edit reaches its deadline before this time.
@@ -127,18 +134,31 @@ pub(super) struct Edits {
 
 impl Edits {
     pub(super) fn new(cx: &Context) -> Self {
-        let (commit, turns, contention) = Default::default();
-        Self { commit, turns, ready: Vec::new(), due: None, contention, numbers: RequestNumbers::new(&cx.config) }
+        let (commit, turns, parts, contention) = Default::default();
+        let label = format!("requests of {} at shard {}", cx.config.actor.0, cx.config.shard.0);
+        let numbers = RequestNumbers::new(Rng::fork(cx.config.seed, &label).next());
+        Self { commit, turns, parts, ready: Vec::new(), due: None, contention, numbers }
+    }
+
+    /// The requests of all edits and parts.
+    fn tasks(&self) -> impl Iterator<Item = &Task> {
+        let edits = self.turns.iter().flat_map(|(_, turn)| &turn.edits).map(|edit| &edit.task);
+        edits.chain(self.parts.iter().map(|(_, part)| &part.task))
+    }
+
+    /// Whether a part that has committed at or before `since` is still on its way to a voter.
+    pub(super) fn has_delivery_since(&self, since: Mono) -> bool {
+        self.commit.delivery_times().any(|began| began <= since)
     }
 
     /// The number of edits that wait, and have not timed out.
     pub(super) fn len(&self) -> usize {
-        self.turns.iter().flat_map(|(_, turn)| &turn.edits).filter(|edit| edit.task.deadline != TIMED_OUT).count()
+        self.tasks().filter(|task| task.deadline != TIMED_OUT).count()
     }
 
     /// Whether a caller waits for an edit.
     pub(super) fn has_callers(&self) -> bool {
-        self.turns.iter().any(|(_, turn)| turn.edits.iter().any(|edit| edit.task.origin != Origin::Nobody))
+        self.tasks().any(|task| task.origin != Origin::Nobody)
     }
 
     pub(super) fn next_due(&self) -> Option<Mono> {
@@ -147,9 +167,10 @@ impl Edits {
 
     /// A client's link has closed. Its edits still run, without a reply.
     pub(super) fn on_caller_lost(&mut self, link: u64) {
-        for edit in self.turns.values_mut().flat_map(|turn| &mut turn.edits) {
-            if edit.task.origin.is_of_link(link) {
-                edit.task.origin = Origin::Nobody;
+        let edits = self.turns.values_mut().flat_map(|turn| &mut turn.edits).map(|edit| &mut edit.task);
+        for task in edits.chain(self.parts.values_mut().map(|part| &mut part.task)) {
+            if task.origin.is_of_link(link) {
+                task.origin = Origin::Nobody;
             }
         }
     }
@@ -198,7 +219,7 @@ impl Coordinator {
             if standing == Standing::Unable || cx.locks.contains(hash) {
                 return self.leave_turn(cx, hash, None, out);
             }
-            if cx.intents.get(hash).is_some() {
+            if cx.intents.covering(hash).is_some() {
                 return;
             }
             let own = (standing == Standing::Connected && !turn.is_stale).then(|| own_copy(cx, subject)).flatten();
@@ -311,7 +332,7 @@ impl Coordinator {
                 None => self.refuse_edits(cx, (hash, usize::MAX), &is_being_joined(), out),
             };
         }
-        if cx.locks.contains(hash) || cx.intents.get(hash).is_some() {
+        if cx.locks.contains(hash) || cx.intents.covering(hash).is_some() {
             return;
         }
         self.edits.turn(hash).is_stale = false;
@@ -350,13 +371,13 @@ impl Coordinator {
     ) {
         call(&mut self.edits.commit, cx, out);
         while let Some((hash, outcome)) = self.edits.commit.next_ended() {
-            if let Some(outcome) = outcome {
-                self.on_outcome(cx, hash, outcome, out);
-            }
-            if self.edits.turns.get(hash).is_some() {
-                self.edits.ready.push(hash);
-            }
+            self.on_outcome(cx, hash, outcome, out);
         }
+        while let Some((hash, event)) = self.edits.commit.next_part_event() {
+            self.on_part_event(cx, hash, event, out);
+        }
+        let Edits { commit, turns, ready, .. } = &mut self.edits;
+        ready.extend(commit.take_freed().filter(|hash| turns.get(*hash).is_some()));
     }
 
     /// Runs the commit's timers, and fails the edits whose deadlines have come.
@@ -385,8 +406,8 @@ impl Coordinator {
             }
             self.edits.ready.push(hash);
         }
-        let deadlines = self.edits.turns.iter().flat_map(|(_, turn)| &turn.edits).map(|edit| edit.task.deadline);
-        self.edits.due = deadlines.filter(|deadline| *deadline != TIMED_OUT).min();
+        self.time_out_parts(cx, time, out);
+        self.edits.due = self.edits.tasks().map(|task| task.deadline).filter(|deadline| *deadline != TIMED_OUT).min();
     }
 }
 
@@ -397,10 +418,13 @@ fn own_copy(cx: &mut Context, subject: &RequestKey) -> Option<(Option<CowEntry<'
     match cx.replica.read(&cx.hints, slot, &key).found {
         LocalCopy::Entry(entry) => Some((Some(CowEntry::copy_of(&entry)), entry.version)),
         LocalCopy::Cold(_) => None,
-        LocalCopy::Absent { forgotten } => {
-            let may_be_evicted = cx.replica.watermarks(slot, subject.partition).evicted > cx.replica.flushed(slot)
-                || matches!(cx.replica.peek(slot, key.hash, key.key), Lookup::Ghost(_));
-            (!may_be_evicted && cx.loss_at(key.namespace, key.hash).is_none()).then_some((None, forgotten))
-        }
+        LocalCopy::Absent { forgotten } => (!may_have_lost(cx, slot, &key)).then_some((None, forgotten)),
     }
+}
+
+/// Whether this copy may have evicted or lost the entry of a key that it lacks.
+fn may_have_lost(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>) -> bool {
+    cx.replica.watermarks(slot, key.hash.partition(cx.config.partitions)).evicted > cx.replica.flushed(slot)
+        || matches!(cx.replica.peek(slot, key.hash, key.key), Lookup::Ghost(_))
+        || cx.loss_at(key.namespace, key.hash).is_some()
 }

@@ -7,17 +7,18 @@ use super::group::{repeat_reply, worth};
 use super::{Edit, Phase};
 use crate::commit::{Commit, Outcome};
 use crate::context::gate::intents::WriteIntent;
+use crate::context::routes::Route;
 use crate::context::{Context, Stored};
 use crate::coordinator::Coordinator;
 use crate::coordinator::admission::on_begun;
 use crate::coordinator::reply::{answer_failure, deliver};
 use crate::coordinator::request::{Refused, RequestKey, Task, refused};
-use crate::coordinator::write::{Expiry, NewWrite, OWNERS_FULL};
+use crate::coordinator::write::{NewWrite, OWNERS_FULL};
 use crate::id::KeyHash;
 use crate::limits::WRITE_TIMEOUT;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
-use crate::replica::Stamp;
+use crate::value::Entry;
 use crate::wire::client::Status;
 use crate::wire::commit::{Objection, ReplyRecord, committed_patch};
 
@@ -75,7 +76,7 @@ impl Coordinator {
             return;
         };
         // A flush has come after the commit.
-        if intent.effect.as_ref().is_none_or(|effect| effect.version <= cx.replica.flushed(subject.slot)) {
+        if intent.effects().all(|(_, effect, _)| effect.version <= cx.replica.flushed(subject.slot)) {
             Commit::finish(cx, hash, &intent, out);
             return self.answer_running(cx, hash, &Ok(quorum_info), out);
         }
@@ -108,30 +109,41 @@ impl Coordinator {
         intent: &WriteIntent,
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
-        let (effect, slot, key) =
-            (intent.effect.as_ref().expect("it has one").as_entry(), subject.slot, intent.key_ref(subject.hash));
-        let route = cx.replica.live_rules(subject.namespace).and_then(|rules| cx.route(rules, subject.partition));
-        let route = route.filter(|route| route.is_owner() && route.owners.len() >= usize::from(subject.copies));
-        let route = route.ok_or_else(|| refused(Status::NotOwner, "the layout changed while the request ran"))?;
-        self.admit(cx, (key.key.len() + if effect.is_large() { effect.body.len() } else { 0 }) as u64, 0)?;
+        let ((key, effect, base), slot) = (intent.effects().next().expect("it has one"), subject.slot);
+        let route = self.route_of_effect(cx, &subject, &effect)?;
         // A plain write or a repair may have changed the copy since the attempt began.
-        if cx.replica.version_of(slot, &key).is_some_and(|held| held > intent.base) {
+        if cx.replica.version_of(slot, &key).is_some_and(|held| held > base) {
             cx.store_effect(slot, &key, &effect, intent.attempt);
         }
         let (patch, deadline) = (committed_patch(intent.attempt), cx.now.mono + WRITE_TIMEOUT);
-        let value = intent.effect.as_ref().and_then(|effect| effect.value.as_deref());
-        let plain = NewWrite::plain(value, effect.expires_at.map_or(Expiry::Never, Expiry::At));
-        let new = NewWrite { stamp: Stamp::Reserved(effect.version), patch: Some(&patch), is_committed: true, ..plain };
+        let new = NewWrite::committed(&effect, Some(&patch));
         let copies = u8::try_from(route.owners.len()).expect("at most COPIES_MAX");
         let (write, limit) = (subject.votes_among(copies), subject.limit.max(deadline));
         let subject = RequestKey { conditional: true, copies, write, limit, ..subject };
         self.start_write(cx, &route, Task { origin, subject, deadline }, new, out)?;
-        cx.replica.note_new_run(slot, &key, &effect, intent.base);
+        cx.replica.note_new_run(slot, &key, &effect, base);
         Ok(())
     }
 
-    /// The write of a turn's committed effect has its W votes, or has failed.
+    /// Admits the write of a committed effect, and returns its owners.
+    pub(super) fn route_of_effect(
+        &self,
+        cx: &mut Context,
+        subject: &RequestKey,
+        effect: &Entry<'_>,
+    ) -> Result<Route, Refused> {
+        let route = cx.replica.live_rules(subject.namespace).and_then(|rules| cx.route(rules, subject.partition));
+        let route = route.filter(|route| route.is_owner() && route.owners.len() >= usize::from(subject.copies));
+        let route = route.ok_or_else(|| refused(Status::NotOwner, "the layout changed while the request ran"))?;
+        self.admit(cx, (subject.key.len() + if effect.is_large() { effect.body.len() } else { 0 }) as u64, 0)?;
+        Ok(route)
+    }
+
+    /// The write of a committed effect has its W votes, or has failed.
     pub(crate) fn on_stored(&mut self, cx: &mut Context, hash: KeyHash, stored: &Stored, out: &mut dyn ShardOutbox) {
+        if self.edits.turns.get(hash).is_none() {
+            return self.on_part_written(cx, hash, stored, out);
+        }
         debug_assert_eq!(self.edits.turn(hash).phase, Phase::Storing);
         self.answer_running(cx, hash, stored, out);
         self.edits.ready.push(hash);

@@ -5,7 +5,6 @@
 //! Invariant: after a retry, no reply to an earlier attempt is passed on, and every error says that the edit may have
 //! been applied.
 
-use crate::config::ShardConfig;
 use crate::context::Context;
 use crate::context::voters::commit_quorum;
 use crate::coordinator::Coordinator;
@@ -19,48 +18,14 @@ use crate::limits::METERED_BYTES_MIN;
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::retry;
-use crate::rng::Rng;
-use crate::time::Mono;
 use crate::wire::client::{Reply, Request, Status};
 use crate::wire::commit::RequestId;
 use crate::wire::frame::Decoder;
 use crate::wire::request_options::RequestOptions;
 use bytes::BytesMut;
-use std::collections::BTreeMap;
 
 /// The most retries of one edit. They have no backoff.
 const RETRIES_MAX: u8 = 4;
-
-/// The numbers of this shard's requests with an id.
-#[derive(Debug)]
-pub(super) struct RequestNumbers {
-    sender: u64,
-    last: u64,
-    /// The requests that may still want their replies, each until its client's deadline.
-    open: BTreeMap<u64, Mono>,
-}
-
-impl RequestNumbers {
-    pub(super) fn new(config: &ShardConfig) -> Self {
-        let label = format!("requests of {} at shard {}", config.actor.0, config.shard.0);
-        Self { sender: Rng::fork(config.seed, &label).next(), last: 0, open: BTreeMap::new() }
-    }
-
-    fn next(&mut self, now: Mono, limit: Mono) -> RequestId {
-        while let Some(oldest) = self.open.first_entry().filter(|oldest| *oldest.get() <= now) {
-            oldest.remove();
-        }
-        self.last += 1;
-        self.open.insert(self.last, limit);
-        let oldest = self.open.keys().next().map_or(0, |oldest| self.last - oldest);
-        RequestId {
-            sender: self.sender,
-            number: self.last,
-            open_before: oldest.try_into().unwrap_or(u32::MAX),
-            is_retry: false,
-        }
-    }
-}
 
 impl Coordinator {
     /// Gives a request that this node forwards an id, if it may retry it. Returns the frame for the retry.
@@ -80,7 +45,10 @@ impl Coordinator {
         {
             return None;
         }
-        let id = *subject.options.id.get_or_insert_with(|| self.edits.numbers.next(cx.now.mono, subject.limit));
+        let id = *subject
+            .options
+            .id
+            .get_or_insert_with(|| self.edits.numbers.begin(cx.now.mono.millis(), subject.limit.millis() + 1));
         let (options, mut frame) = (RequestOptions { id: Some(id), ..request.options }, BytesMut::with_capacity(128));
         Request { vote: None, options, ..*request }.encode(&mut frame);
         Some(Vec::from(frame).into())
@@ -115,7 +83,7 @@ impl Coordinator {
         if may_have_run {
             return retry::is_transient(reply.status) && self.retry_forwarded(cx, id, out);
         }
-        task.subject.options.id.into_iter().for_each(|id| _ = self.edits.numbers.open.remove(&id.number));
+        task.subject.options.id.into_iter().for_each(|id| self.edits.numbers.end(id));
         // Without its id, the owner may decide the edit without a quorum.
         matches!(reply.status, Status::Unavailable { need: 0, .. })
             && self.start_again(cx, id, None, |this, cx, origin, classified| {

@@ -71,6 +71,14 @@ fn is_exact(cx: &Context, rules: &NamespaceRules, subject: &RequestKey) -> bool 
         && subject.read_asked.min(subject.copies) <= commit_quorum(rules)
 }
 
+/// See `Rules::part_copies`. In a layout change, the keys of a part would have to share their owners in both layouts.
+pub(in crate::coordinator) fn part_copies(cx: &Context, rules: &NamespaceRules) -> u8 {
+    let ring = cx.view.ring.as_deref().filter(|_| cx.view.other_layout.is_none());
+    let copies = ring.map_or(0, |ring| rules.n.min(u8::try_from(ring.width()).unwrap_or(u8::MAX)));
+    let overlaps = rules.r.min(copies) + rules.w.min(copies) > copies;
+    if cx.has_commit && copies > 1 && overlaps && !rules.is_linked && !rules.has_merge_rules { copies } else { 0 }
+}
+
 impl Coordinator {
     /// Whether a request uses the commit, if an owner can propose it.
     #[inline]

@@ -13,7 +13,7 @@
 use crate::id::TransactionId;
 use crate::limits::{BULK_BYTES_MIN, WRITE_TIMEOUT, transfer_time};
 use crate::time::Mono;
-use crate::transaction::step::{LoggedWrite, Step, Urgency, part_of};
+use crate::transaction::step::{LoggedWrite, Step, Urgency, delta_part};
 use crate::value::Hlc;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -112,7 +112,12 @@ impl BatchLog {
         Self { logs: BTreeMap::new(), by_age: BTreeSet::new(), due: None, bytes: 0, last_id: REPLAY_IDS | process >> 4 }
     }
 
-    /// Whether a reply with this id answers a replay.
+    /// A request id with these low bits, for which no request is in flight.
+    pub(crate) fn replay_id(bits: u64) -> u64 {
+        REPLAY_IDS | bits
+    }
+
+    /// Whether a reply with this id answers a replay, or the question of a secondary part.
     #[inline]
     pub(crate) fn is_replay(id: u64) -> bool {
         id & REPLAY_IDS == REPLAY_IDS
@@ -290,7 +295,7 @@ impl Log {
     fn take_effect(&mut self, last_id: &mut u64) -> Option<Pending> {
         let mut entries = Vec::with_capacity(1);
         for rest in self.parts.iter_mut().flatten() {
-            let outline = |write: LoggedWrite<'_>| (write.encoded_len(), part_of(write.step));
+            let outline = |write: LoggedWrite<'_>| (write.encoded_len(), delta_part(write.step));
             while let Some((length, part)) = { LoggedWrite::all(rest).next().map(outline) } {
                 entries.push(rest.split_to(length));
                 if part.is_none_or(|(_, is_last)| is_last) {

@@ -126,7 +126,7 @@ impl Coordinator {
 }
 
 /// The local entry, unless it is an expired value that has become a tombstone. A write cannot express that.
-fn replicable_entry(cx: &Context, subject: &RequestKey) -> Option<OwnedEntry> {
+pub(in crate::coordinator) fn replicable_entry(cx: &Context, subject: &RequestKey) -> Option<OwnedEntry> {
     let Lookup::Found(held) = cx.replica.peek(subject.slot, subject.hash, &subject.key) else { return None };
     (held.body != Body::Tombstone || held.expires_at.is_none()).then(|| OwnedEntry::from(&held))
 }

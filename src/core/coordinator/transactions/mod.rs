@@ -7,7 +7,7 @@
 //! - `batch_log`, `replay`: keep the effects of a commit, and write them if its sender dies
 
 pub(super) mod batch_log;
-mod effects;
+pub(super) mod effects;
 pub(super) mod forwarded_lock;
 mod parts;
 mod replay;

@@ -14,6 +14,7 @@ use crate::coordinator::admission::{check_key, no_layout, not_loaded, on_begun, 
 use crate::coordinator::conditional::ReadResult;
 use crate::coordinator::conditional::evaluation::{Answer, Change, Evaluation};
 use crate::coordinator::derived::{ReadProof, advance_in};
+use crate::coordinator::edits::part_copies;
 use crate::coordinator::large::drafts::run_try;
 use crate::coordinator::mutation::{MutationInput, check_owner, evaluate_mutation, is_refill};
 use crate::coordinator::reply::{count_lookup, deliver};
@@ -49,7 +50,7 @@ pub(in crate::coordinator) fn known_step(step: Option<Step<'_>>) -> Result<Step<
 }
 
 /// The state of a key with this entry at `wall`.
-fn revision_of(entry: Option<&Entry<'_>>, wall: crate::time::Wall) -> Revision {
+pub(in crate::coordinator) fn revision_of(entry: Option<&Entry<'_>>, wall: crate::time::Wall) -> Revision {
     entry.map_or_else(Revision::default, |entry| Revision { version: entry.version, is_live: entry.is_live(wall) })
 }
 
@@ -160,6 +161,7 @@ impl Coordinator {
             Step::Try(attempt) => {
                 return run_try(cx, task.origin, task.subject.slot, &task.subject.key_ref(), &attempt, out);
             }
+            Step::Part(step) => return self.start_part(cx, task, (bytes, step), out),
             Step::Unlock(id) => {
                 // Only the sender knows that no effect will come.
                 cx.locks.unlock(hash, id);
@@ -290,7 +292,7 @@ impl Coordinator {
             Step::Write { id, reservation, effect, .. } => {
                 self.write_effect(cx, task, id, (&reservation, effect), (current, known), out)
             }
-            Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_) => {
+            Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_) | Step::Part(_) => {
                 unreachable!("these steps read no quorum")
             }
         }
@@ -332,17 +334,30 @@ impl Coordinator {
         self.writers_times.record(state.now, subject.hash, times);
         let rules = cx.replica.rules(subject.namespace).expect("a request has a known namespace");
         let proof = ReadProof::new(&cx.view, rules, subject, quorum_info, is_careful);
-        if let Effect::Delta(bytes) = effect {
-            cx.replica.raise_clock(floor, cx.now);
-            let known = if revision.is_live { known.max(Version { hlc: floor, ..known }) } else { known };
-            let input = MutationInput { bytes, new_ttl: Ttl::Never, found: current, known, proof, draft: None };
-            return evaluate_mutation(cx, subject, input);
-        }
-        let (value, expiry) = plain_write(effect, current);
-        let is_derived = revision.is_live && base.is_some() && floor == Hlc::default();
-        let stamp = if is_derived { Stamp::After(known, proof.advance_of_replacement()) } else { Stamp::Newest };
-        Ok(Evaluation::Change(Change::replacement(value, expiry, stamp)))
+        let place = (subject.slot, &subject.key_ref(), subject.copies);
+        evaluate_effect(cx, place, (base, floor, effect), (current, revision, known), proof)
     }
+}
+
+/// Makes the new value of an effect, if the key has its `base`. `known` is the newest version that the owners hold or
+/// may have forgotten.
+pub(in crate::coordinator) fn evaluate_effect(
+    cx: &mut Context,
+    place: (NamespaceSlot, &KeyRef<'_>, u8),
+    (base, floor, effect): (Option<Revision>, Hlc, Effect<'_>),
+    (current, revision, known): (Option<&Entry<'_>>, Revision, Version),
+    proof: ReadProof,
+) -> Result<Evaluation, Refused> {
+    if let Effect::Delta(bytes) = effect {
+        cx.replica.raise_clock(floor, cx.now);
+        let known = if revision.is_live { known.max(Version { hlc: floor, ..known }) } else { known };
+        let input = MutationInput { bytes, new_ttl: Ttl::Never, found: current, known, proof, draft: None };
+        return evaluate_mutation(cx, place, input);
+    }
+    let (value, expiry) = plain_write(effect, current);
+    let is_derived = revision.is_live && base.is_some() && floor == Hlc::default();
+    let stamp = if is_derived { Stamp::After(known, proof.advance_of_replacement()) } else { Stamp::Newest };
+    Ok(Evaluation::Change(Change::replacement(value, expiry, stamp)))
 }
 
 fn peek(cx: &mut Context, origin: Origin, key: &KeyRef<'_>, wants_value: bool, out: &mut dyn ShardOutbox) {
@@ -369,7 +384,7 @@ fn peek(cx: &mut Context, origin: Origin, key: &KeyRef<'_>, wants_value: bool, o
 }
 
 /// The rules and the time for a reply, without an entry.
-fn empty_state<'a>(cx: &mut Context, namespace: NamespaceId) -> KeyState<'a> {
+pub(in crate::coordinator) fn empty_state<'a>(cx: &mut Context, namespace: NamespaceId) -> KeyState<'a> {
     let own = *cx.replica.rules(namespace).expect("a request has a known namespace");
     let rules = Rules {
         value_max: own.value_max,
@@ -378,6 +393,7 @@ fn empty_state<'a>(cx: &mut Context, namespace: NamespaceId) -> KeyState<'a> {
         write_quorum: own.w,
         has_merge_rules: own.has_merge_rules,
         has_sessions: own.has_sessions(),
+        part_copies: part_copies(cx, &own),
         is_durable: own.ack.is_durable(),
         flushed: cx.replica.flushed(own.slot).hlc,
         large_from: u32::try_from(cx.replica.large_limits().large_from).unwrap_or(u32::MAX),
@@ -531,7 +547,10 @@ fn reserve_version(
 }
 
 /// The value and the expiry of an effect that is no delta. `current` is its base.
-fn plain_write<'a>(effect: Effect<'a>, current: Option<&Entry<'a>>) -> (Option<&'a [u8]>, Expiry) {
+pub(in crate::coordinator) fn plain_write<'a>(
+    effect: Effect<'a>,
+    current: Option<&Entry<'a>>,
+) -> (Option<&'a [u8]>, Expiry) {
     match effect {
         Effect::Put { value, expires_at } => (Some(value), expires_at.map_or(Expiry::Never, Expiry::At)),
         Effect::Touch { expires_at } => {
@@ -546,7 +565,7 @@ fn answer_state(origin: Origin, status: Status, state: &KeyState<'_>, worth: Quo
 }
 
 /// The reply with an encoded `KeyState`.
-fn reply_with(status: Status, state: &[u8], worth: QuorumInfo) -> Reply<'_> {
+pub(in crate::coordinator) fn reply_with(status: Status, state: &[u8], worth: QuorumInfo) -> Reply<'_> {
     let body = ReplyBody::Value { version: Version::ZERO, expires_at: None, value: state };
     Reply { worth, body, ..Reply::status(0, status) }
 }

@@ -1,15 +1,15 @@
 //! The messages of the commit (commit/README.md). Each is a frame inside `PeerMessage::Commit`, so that a proposer
 //! encodes a `Prepare` once for all voters.
 
+mod prepare;
 mod records;
 
-pub use records::{ReplyRecord, RequestId};
+pub use prepare::{KeyChange, Prepare, Role};
+pub use records::{ReplyRecord, RequestId, RequestNumbers};
 
-use super::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
-use super::peer::{HEADER_FIELDS, Header, KeyRef, decode_header, encode_header};
+use super::frame::{DecodeError, Decoder, Encoder, FrameType};
 use crate::id::NamespaceId;
-use crate::ring::LayoutName;
-use crate::value::{Entry, Version};
+use crate::value::Version;
 use bytes::BytesMut;
 
 /// Names an attempt among those on its key: a fresh reading of its proposer's clock, and that process.
@@ -22,31 +22,6 @@ pub type Ballot = u32;
 /// They are too short for a patch, so any other owner asks for the whole value.
 pub fn committed_patch(attempt: AttemptId) -> [u8; 16] {
     (u128::from(attempt.hlc.0) << 64 | u128::from(attempt.actor.0)).to_be_bytes()
-}
-
-/// The request for a vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Prepare<'a> {
-    /// Its layout is the newest active one.
-    pub header: Header,
-    /// The key.
-    pub key: KeyRef<'a>,
-    /// The older of two active layouts, and whether that is the one that the proposer reads.
-    pub older_layout: Option<(LayoutName, bool)>,
-    /// The yes votes that each layout needs, if it has so many owners.
-    pub quorum: u8,
-    /// The newest entry that the attempt has seen.
-    pub base: Version,
-    /// The newest version that the attempt knows to be forgotten or flushed.
-    pub known: Version,
-    /// The attempt follows a read of a quorum, so it has seen values that the voter has evicted.
-    pub has_read: bool,
-    /// The new entry. Without it and without records, the voter only checks the base.
-    pub effect: Option<Entry<'a>>,
-    /// The effect has a patch of the base in place of its value.
-    pub is_patch: bool,
-    /// See `ReplyRecord::all`.
-    pub records: &'a [u8],
 }
 
 /// The reason for a no vote.
@@ -119,6 +94,8 @@ pub enum CommitMessage<'a> {
         namespace: NamespaceId,
         /// The ballot.
         ballot: Ballot,
+        /// The record of a primary part. A voter that keeps it knows that the attempt has committed.
+        record: &'a [u8],
     },
     /// The response to `Recover`, or to a rejected `Accept`.
     Report {
@@ -144,6 +121,13 @@ pub enum CommitMessage<'a> {
         /// Whether it has committed.
         commits: bool,
     },
+    /// A part has committed. The voter stores the effects of its intent.
+    Store,
+    /// The response to `Store`.
+    Stored {
+        /// The voter had the intent, and has stored all its effects.
+        has_all: bool,
+    },
 }
 
 const PREPARE: u64 = 0;
@@ -157,6 +141,8 @@ const FORGOTTEN: u64 = 7;
 const ACCEPT: u64 = 8;
 const ACCEPTED: u64 = 9;
 const OUTCOME: u64 = 10;
+const STORE: u64 = 11;
+const STORED: u64 = 12;
 
 fn pack<const N: usize>(flags: [bool; N]) -> u64 {
     flags.into_iter().rev().fold(0, |packed, flag| packed << 1 | u64::from(flag))
@@ -166,21 +152,24 @@ fn unpack<const N: usize>(packed: u64) -> [bool; N] {
     std::array::from_fn(|bit| packed >> bit & 1 == 1)
 }
 
+/// Starts a message of this kind, with so many fields after its attempt.
+fn start(out: &mut BytesMut, attempt: AttemptId, kind: u64, fields: u32) -> Encoder<'_> {
+    let mut encoder = Encoder::start(out, FrameType::Commit, kind, 2 + fields);
+    encoder.version(attempt);
+    encoder
+}
+
 impl<'a> CommitMessage<'a> {
     /// Appends its frame, whose id is the kind of message.
     pub fn encode(&self, attempt: AttemptId, out: &mut BytesMut) {
-        let start = |out, kind, fields: u32| {
-            let mut encoder = Encoder::start(out, FrameType::Commit, kind, 2 + fields);
-            encoder.version(attempt);
-            encoder
-        };
+        let start = |out, kind, fields| start(out, attempt, kind, fields);
         match *self {
-            Self::Prepare(ref prepare) => prepare.encode(&mut start(out, PREPARE, prepare.fields())),
+            Self::Prepare(ref prepare) => prepare.encode(attempt, out),
             Self::Vote(Vote::Yes { is_behind }) => _ = start(out, YES, 1).uint(is_behind.into()),
             Self::Vote(Vote::No(objection)) => _ = start(out, NO, 1).uint(objection as u64),
             Self::Vote(Vote::Repeated(record)) => _ = start(out, REPEATED, 1).bytes(record),
-            Self::Recover { namespace, ballot } => {
-                _ = start(out, RECOVER, 2).uint(ballot.into()).uint(namespace.0.into())
+            Self::Recover { namespace, ballot, record } => {
+                _ = start(out, RECOVER, 3).uint(ballot.into()).uint(namespace.0.into()).bytes(record)
             }
             Self::Report { ballot, report: Report::Promised(Promise { has_intent, is_proposer, accepted, held }) } => {
                 let (accepted, commits) = accepted.unwrap_or_default();
@@ -194,6 +183,8 @@ impl<'a> CommitMessage<'a> {
             Self::Accept { ballot, commits } => _ = start(out, ACCEPT, 2).uint(ballot.into()).uint(commits.into()),
             Self::Accepted { ballot } => _ = start(out, ACCEPTED, 1).uint(ballot.into()),
             Self::Outcome { commits } => _ = start(out, OUTCOME, 1).uint(commits.into()),
+            Self::Store => _ = start(out, STORE, 0),
+            Self::Stored { has_all } => _ = start(out, STORED, 1).uint(has_all.into()),
         }
     }
 
@@ -212,7 +203,11 @@ impl<'a> CommitMessage<'a> {
                 Self::Vote(Vote::No(objection.copied().unwrap_or(Objection::OtherView)))
             }
             REPEATED => Self::Vote(Vote::Repeated(fields.bytes()?)),
-            RECOVER => Self::Recover { ballot: fields.small()?, namespace: NamespaceId(fields.small()?) },
+            RECOVER => Self::Recover {
+                ballot: fields.small()?,
+                namespace: NamespaceId(fields.small()?),
+                record: fields.bytes()?,
+            },
             PROMISED => {
                 let (ballot, [has_intent, is_proposer, commits]) = (fields.small()?, unpack(fields.uint()?));
                 let accepted = Some((fields.small()?, commits)).filter(|(ballot, _)| *ballot > 0);
@@ -224,37 +219,10 @@ impl<'a> CommitMessage<'a> {
             ACCEPT => Self::Accept { ballot: fields.small()?, commits: fields.uint()? == 1 },
             ACCEPTED => Self::Accepted { ballot: fields.small()? },
             OUTCOME => Self::Outcome { commits: fields.uint()? == 1 },
+            STORE => Self::Store,
+            STORED => Self::Stored { has_all: fields.uint()? == 1 },
             _ => return Err(DecodeError::Unknown { frame_type: FrameType::Commit as u8, id: kind }),
         };
         Ok((attempt, message))
-    }
-}
-
-impl<'a> Prepare<'a> {
-    fn fields(&self) -> u32 {
-        HEADER_FIELDS + 7 + 2 * u32::from(self.older_layout.is_some()) + ENTRY_FIELDS * u32::from(self.effect.is_some())
-    }
-
-    fn encode(&self, encoder: &mut Encoder<'_>) {
-        let (older, reads_older) = self.older_layout.unzip();
-        let flags = [older.is_some(), reads_older == Some(true), self.has_read, self.effect.is_some(), self.is_patch];
-        encode_header(encoder, &self.header, &self.key);
-        encoder.uint(pack(flags)).uint(self.quorum.into()).version(self.base).version(self.known).bytes(self.records);
-        if let Some(older) = older {
-            encoder.uint(older.epoch).fixed(older.hash);
-        }
-        if let Some(effect) = &self.effect {
-            encoder.entry(effect);
-        }
-    }
-
-    fn decode(fields: &mut Decoder<'a>) -> Result<Self, DecodeError> {
-        let (header, key) = decode_header(fields)?;
-        let [has_older, reads_older, has_read, has_effect, is_patch] = unpack(fields.uint()?);
-        let (quorum, base, known, records) = (fields.small()?, fields.version()?, fields.version()?, fields.bytes()?);
-        let older = if has_older { Some(LayoutName { epoch: fields.uint()?, hash: fields.uint()? }) } else { None };
-        let effect = if has_effect { Some(fields.entry()?) } else { None };
-        let older_layout = older.map(|older| (older, reads_older));
-        Ok(Self { header, key, older_layout, quorum, base, known, has_read, effect, is_patch, records })
     }
 }

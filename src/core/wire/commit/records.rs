@@ -1,5 +1,9 @@
 //! The ids of requests that may be retried, and the records of their replies.
 
+use crate::id::KeyHash;
+use crate::rng::Rng;
+use std::collections::BTreeMap;
+
 /// Names a request in all its attempts. A voter keeps the reply of a committed one, so it takes effect once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestId {
@@ -27,7 +31,13 @@ impl RequestId {
         self.number.saturating_sub(self.open_before.into())
     }
 
-    pub(in crate::wire) fn encode(&self) -> [u8; Self::BYTES] {
+    /// Names a part of this transaction in place of a key's hash. It lies in the partition of the part's `first` key.
+    pub fn part_hash(&self, first: KeyHash) -> KeyHash {
+        const PARTITION_BITS: u64 = 0xffff << 48;
+        KeyHash(first.0 & PARTITION_BITS | Rng::new(self.sender.wrapping_add(self.number)).next() & !PARTITION_BITS)
+    }
+
+    pub(crate) fn encode(&self) -> [u8; Self::BYTES] {
         let mut bytes = [u8::from(self.is_retry); Self::BYTES];
         bytes[..8].copy_from_slice(&self.sender.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
@@ -36,13 +46,46 @@ impl RequestId {
     }
 
     /// Reads an id from the start of `bytes`, and returns it with the rest.
-    pub(in crate::wire) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (sender, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
         let (open_before, rest) = rest.split_first_chunk()?;
         let (is_retry, rest) = rest.split_first()?;
         let (sender, number) = (u64::from_le_bytes(*sender), u64::from_le_bytes(*number));
         Some((Self { sender, number, open_before: u32::from_le_bytes(*open_before), is_retry: *is_retry == 1 }, rest))
+    }
+}
+
+/// Gives ids to the requests of one sender.
+#[derive(Debug)]
+pub struct RequestNumbers {
+    sender: u64,
+    last: u64,
+    /// The requests that may still need their records, each until a time in milliseconds.
+    open: BTreeMap<u64, u64>,
+}
+
+impl RequestNumbers {
+    /// `sender` is a random number.
+    pub fn new(sender: u64) -> Self {
+        Self { sender, last: 0, open: BTreeMap::new() }
+    }
+
+    /// The id of a request whose record must stay until `end`, or until the time `limit`.
+    pub fn begin(&mut self, now: u64, limit: u64) -> RequestId {
+        while let Some(oldest) = self.open.first_entry().filter(|oldest| *oldest.get() <= now) {
+            oldest.remove();
+        }
+        self.last += 1;
+        self.open.insert(self.last, limit);
+        let oldest = self.open.keys().next().map_or(0, |oldest| self.last - oldest);
+        let open_before = oldest.try_into().unwrap_or(u32::MAX);
+        RequestId { sender: self.sender, number: self.last, open_before, is_retry: false }
+    }
+
+    /// No node needs the record of this request any more.
+    pub fn end(&mut self, id: RequestId) {
+        self.open.remove(&id.number);
     }
 }
 

@@ -10,6 +10,7 @@ use crate::pubsub::new_keys::NewKeys;
 use crate::resp::errors;
 use crate::resp::reply::{REPLY_BYTES_MAX, Reply};
 use crate::server::pipeline;
+use crate::server::transaction::JobKind;
 use bytes::Bytes;
 use std::pin::pin;
 
@@ -22,17 +23,23 @@ impl Connection {
         // A writer may also read.
         if self.rights().check(self.namespace_id, true).is_ok() {
             // Events depend on whether a key still exists after each command.
-            let mut same_key =
-                if self.shared.broker.events.are_wanted() { 0 } else { pipeline::same_key_prefix(group) };
-            loop {
-                let replies = self.run_allowed(group, same_key > 0).await;
-                if !replies.is_empty() {
-                    return replies;
-                }
-                if let Some(replies) = Box::pin(self.run_as_one(&group[..std::mem::take(&mut same_key)])).await {
-                    return replies;
-                }
+            let has_events = self.shared.broker.events.are_wanted();
+            let same_key = if has_events { 0 } else { pipeline::same_key_prefix(group) };
+            let is_grouped = same_key == 0 && group.len() > 1 && self.orders_writes();
+            let writes = if is_grouped { self.write_groups.prefix(group, has_events) } else { 0 };
+            let replies = self.run_allowed(group, same_key + writes > 0).await;
+            if !replies.is_empty() {
+                return replies;
             }
+            let kind = if writes > 0 { JobKind::WriteGroup } else { JobKind::SameKey };
+            let replies = Box::pin(self.run_as_one(kind, &group[..same_key + writes])).await;
+            if writes > 0 {
+                self.write_groups.record(writes, replies.is_some());
+            }
+            return match replies {
+                Some(replies) => replies,
+                None => Box::pin(self.run_allowed(group, false)).await,
+            };
         }
         let mut replies = Vec::new();
         for request in group.iter().take_while(|(command, arguments)| !command.is_transaction(arguments)) {
@@ -54,6 +61,11 @@ impl Connection {
         replies
     }
 
+    /// Whether other clients must see the writes of this connection in their order.
+    fn orders_writes(&self) -> bool {
+        self.shared.options.orders_writes && self.port.as_ref().is_none_or(|port| port.is_exact(self.namespace_id))
+    }
+
     /// Gives an error the code on which this client retries.
     pub(super) fn for_client(&self, mut refusal: Reply) -> Reply {
         if self.shared.cluster.is_some() {
@@ -65,14 +77,17 @@ impl Connection {
     /// As `run`, for commands that the client may send. `only_sequential` is as for `pipeline::run`.
     pub(super) async fn run_allowed(&mut self, group: &[Request], only_sequential: bool) -> Vec<Reply> {
         let group = if self.shared.options.orders_all_commands { &group[..1] } else { group };
-        let read = self.track_reads(group);
+        let (orders_writes, read) = (group.len() > 1 && self.orders_writes(), self.track_reads(group));
         let is_reported = self.shared.broker.tracking.has_clients() || self.shared.broker.events.are_wanted();
         let no_ops = is_reported.then(NoOps::default);
         let ctx = Context { no_ops: no_ops.as_ref(), ..self.ctx() };
         // Events depend on whether a key still exists after a command, so no later command on that key may run before
         // them.
-        let group =
-            if self.shared.broker.events.are_wanted() { &group[..pipeline::independent_prefix(group)] } else { group };
+        let group = if self.shared.broker.events.are_wanted() {
+            &group[..pipeline::independent_prefix(group, orders_writes)]
+        } else {
+            group
+        };
         let writes = group.iter().any(|(command, _)| command.writes);
         let new_keys = match writes && self.shared.broker.events.wants_new_keys() {
             true => {
@@ -83,7 +98,7 @@ impl Connection {
         };
         let guarded = {
             // Pinned here, so that the large future is not moved.
-            let running = pin!(pipeline::run(&ctx, group, only_sequential));
+            let running = pin!(pipeline::run(&ctx, group, only_sequential, orders_writes));
             self.rights().guard(self.namespace_id, writes, running).await
         };
         let created = new_keys.after(&ctx).await;

@@ -42,7 +42,11 @@ impl Connection {
 
     /// Runs jobs, and records their acknowledgements and the memory of their replies.
     async fn run_jobs(&mut self, jobs: Vec<Job>) -> Vec<Outcome> {
-        let (mut outcomes, mut memory) = (self.transactions.run(jobs).await, 0);
+        let mut outcomes = match &jobs[..] {
+            [job] if job.kind == JobKind::WriteGroup => self.transactions.run_group(&[job]).await,
+            _ => self.transactions.run(jobs).await,
+        };
+        let mut memory = 0;
         for outcome in &mut outcomes {
             if let Outcome::Done { replies, acks, script_reads, .. } = outcome {
                 self.tracking_mode.iter_mut().for_each(|mode| mode.script_reads.append(script_reads));
@@ -87,9 +91,9 @@ impl Connection {
         }
     }
 
-    /// Runs commands on one key as one change. `None`: nothing was written, and they must run one by one.
-    pub(super) async fn run_as_one(&mut self, requests: &[Request]) -> Option<Vec<Reply>> {
-        let (read, job) = (self.track_reads(requests), self.job(JobKind::Pipeline, requests.to_vec()));
+    /// Runs adjacent commands as one transaction. `None`: nothing was written, and they must run one by one.
+    pub(super) async fn run_as_one(&mut self, kind: JobKind, requests: &[Request]) -> Option<Vec<Reply>> {
+        let (read, job) = (self.track_reads(requests), self.job(kind, requests.to_vec()));
         let replies = match self.run_jobs(vec![job]).await.pop() {
             Some(Outcome::Done { replies, .. }) => replies.into_iter().map(|reply| self.for_client(reply)).collect(),
             Some(Outcome::Unknown(reply)) => vec![reply; requests.len()],

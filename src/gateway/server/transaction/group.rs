@@ -5,7 +5,7 @@
 
 use super::commit_window::{CommitTimer, CommitWindows};
 use super::session::{Attempt, Interrupt, Notice, Session};
-use super::{Job, Outcome, Transactions};
+use super::{Job, JobKind, Outcome, Transactions};
 use crate::exec::drafts::{Drafts, Memory, without_effect};
 use crate::exec::reply_budget::Account;
 use crate::pubsub;
@@ -73,7 +73,7 @@ fn failed(error: Error) -> Setback {
 
 impl Transactions {
     /// Runs the first of these jobs in order, and returns their outcomes. A returned job is the last one.
-    pub(super) async fn run_group(&self, jobs: &[&Job]) -> Vec<Outcome> {
+    pub(crate) async fn run_group(&self, jobs: &[&Job]) -> Vec<Outcome> {
         let (mut outcomes, mut pending) = (Vec::with_capacity(jobs.len()), vec![Pending::Jobs(jobs)]);
         let begun = Instant::now();
         while let Some(next) = pending.pop() {
@@ -147,6 +147,7 @@ impl Transactions {
     async fn commit_together(&self, jobs: &mut &[&Job], timer: Option<&CommitTimer>) -> Result<Vec<Outcome>, Setback> {
         let ((account, memory), (nonce, process)) = (self.account(jobs), self.random_numbers());
         let transaction = Transaction::new(self.host.wall(), nonce, process);
+        let transaction = if jobs[0].kind == JobKind::WriteGroup { transaction.giving_way() } else { transaction };
         let mut drafts = Drafts::new(transaction, &self.host, &memory);
         let committed = self.attempt_until_committed(jobs, &mut drafts, &account, &memory, timer).await;
         drafts.end().await;
@@ -184,7 +185,9 @@ impl Transactions {
             let timed = timer.map(CommitTimer::begin);
             let committed = drafts.transaction().commit(&self.host, deadline).await;
             drop(timed);
-            drafts.borrow().contended().inspect(|key| self.claim_after_conflict(jobs, key));
+            if jobs[0].kind != JobKind::WriteGroup {
+                drafts.borrow().contended().inspect(|key| self.claim_after_conflict(jobs, key));
+            }
             if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_) | Abort::Lost)) {
                 self.wake_blocked_clients(drafts);
             }

@@ -59,7 +59,9 @@ pub(crate) enum JobKind {
     /// The commands of `EXEC`, one script, or one command on several keys. An error of the mesh aborts all of it.
     Atomic,
     /// Adjacent commands of a pipeline on one key. Each has its own errors.
-    Pipeline,
+    SameKey,
+    /// Adjacent commands of a pipeline (`write_groups`). It uses no lane and no claim, and fails after two conflicts.
+    WriteGroup,
 }
 
 /// The work of one transaction, with all that it needs of its connection.

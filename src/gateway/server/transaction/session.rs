@@ -123,7 +123,7 @@ impl<'a> Session<'a> {
                         .await
                 }
                 _ => match self.run_command(command, arguments, job.protocol).await {
-                    Err(Interrupt::Abort { reply, .. }) if job.kind == JobKind::Pipeline => reply,
+                    Err(Interrupt::Abort { reply, .. }) if job.kind == JobKind::SameKey => reply,
                     reply => reply?,
                 },
             };

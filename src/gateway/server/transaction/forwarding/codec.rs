@@ -64,7 +64,7 @@ impl Writer {
 
     /// A job, with the notices that its sender wants.
     pub(super) fn job(&mut self, job: &Job, reports: Reports) -> &mut Self {
-        self.flag(job.kind == JobKind::Pipeline).number(job.database as u64).flag(job.protocol == Protocol::Resp3);
+        self.flag(job.kind == JobKind::SameKey).number(job.database as u64).flag(job.protocol == Protocol::Resp3);
         self.identity(job.rights.identity()).flag(job.is_tracked).flag(reports.writes).flag(reports.new_keys);
         self.number(u64::try_from(job.timeout.as_millis()).unwrap_or(u64::MAX));
         self.list(&job.requests, |out, (_, arguments)| out.strings(arguments));
@@ -180,7 +180,7 @@ impl Reader {
 
     /// Reads a job, and limits its outcome to `outcome_max` bytes.
     pub(super) fn job(&mut self, shared: &Shared, outcome_max: usize) -> Option<Job> {
-        let kind = if self.flag()? { JobKind::Pipeline } else { JobKind::Atomic };
+        let kind = if self.flag()? { JobKind::SameKey } else { JobKind::Atomic };
         let (database, protocol) =
             (self.database(shared)?, if self.flag()? { Protocol::Resp3 } else { Protocol::Resp2 });
         let (rights, is_tracked) = (shared.rights_for(self.identity()?), self.flag()?);

@@ -1,0 +1,357 @@
+//! Runs the steps of a commit by parts at an owner (commit/README.md, "Transactions").
+//!
+//! A part is one attempt for all its keys, under a hash of its own. A `Resolve` is a primary part without keys, whose
+//! record says "aborted". It has the hash and the id of the real one, so only one of both can commit.
+//!
+//! Invariant: a step gets `Conflict` only if no attempt of it is open or has committed.
+
+use super::group::worth;
+use super::routing::{Standing, reachable};
+use crate::commit::{Outcome, PartEvent, Proposal};
+use crate::context::gate::intents::WriteIntent;
+use crate::context::ledger::Account;
+use crate::context::voters::commit_quorum;
+use crate::context::{Context, Stored};
+use crate::coordinator::Coordinator;
+use crate::coordinator::admission::{on_begun, rules_in, validate};
+use crate::coordinator::reply::{answer_failure, deliver};
+use crate::coordinator::request::{Refused, RequestKey, Task, refused};
+use crate::coordinator::transactions::batch_log::BatchLog;
+use crate::coordinator::transactions::effects::replicable_entry;
+use crate::coordinator::transactions::steps::{empty_state, reply_with};
+use crate::coordinator::write::NewWrite;
+use crate::id::{KeyHash, NamespaceId};
+use crate::intent::Classified;
+use crate::limits::WRITE_TIMEOUT;
+use crate::origin::Origin;
+use crate::outbox::ShardOutbox;
+use crate::time::Mono;
+use crate::transaction::step::{PartRefusal, PartStep, Step};
+use crate::value::Entry;
+use crate::wire::client::{Condition, Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status};
+use crate::wire::commit::{Objection, ReplyRecord, Role};
+use crate::wire::peer::{KeyRef, PeerMessage};
+
+/// The memory of a step that waits for its reply.
+const PART_BYTES: u64 = 512;
+/// The replies in the record of a transaction.
+const COMMITTED: &[u8] = &[1];
+const ABORTED: &[u8] = &[0];
+
+/// The event that answers a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Awaited {
+    /// The votes of its attempt.
+    Votes,
+    /// The same, for a `Resolve`.
+    Abort,
+    /// A quorum has stored the effects, on disk if the namespace is durable.
+    Storage,
+}
+
+/// A step that waits for its reply.
+#[derive(Debug)]
+pub(super) struct OpenPart {
+    /// Its key has the hash of the part.
+    pub(super) task: Task,
+    awaited: Awaited,
+    /// The ordinary writes of its effects that lack their quorum.
+    writes: usize,
+}
+
+/// Why a part is not proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// This key has a lock or an intent that it may wait for.
+    Busy(KeyHash),
+    Conflict,
+    Declined,
+}
+
+/// A request with the default quorums, for a write or a step that this shard sends itself.
+fn own_request<'a>(cx: &Context, namespace: NamespaceId, key: &'a [u8], op: Op<'a>) -> Request<'a> {
+    let (deadline_ms, sent) = (cx.millis_until(cx.now.mono + WRITE_TIMEOUT), cx.now.mono.millis());
+    let (consistency, options) = (Consistency::default(), Default::default());
+    Request { id: 0, deadline_ms, sent, consistency, namespace, key, op, vote: None, options }
+}
+
+/// The request id with which a secondary part asks for its outcome.
+fn resolve_id(hash: KeyHash, intent: &WriteIntent) -> u64 {
+    BatchLog::replay_id(hash.0 ^ intent.attempt.hlc.0)
+}
+
+fn refuse(origin: Origin, refusal: &PartRefusal<'_>, out: &mut dyn ShardOutbox) {
+    deliver(origin, reply_with(Status::Conflict, &refusal.encode(), QuorumInfo::default()), out);
+}
+
+fn accept(cx: &Context, task: &Task, acks: u8, out: &mut dyn ShardOutbox) {
+    deliver(task.origin, Reply { worth: worth(cx, &task.subject, acks), ..Reply::status(0, Status::Ok) }, out);
+}
+
+/// Answers a step with the record of its transaction.
+fn answer_from_record(cx: &Context, task: &Task, record: &[u8], out: &mut dyn ShardOutbox) {
+    match record {
+        COMMITTED => accept(cx, task, task.subject.write, out),
+        ABORTED => refuse(task.origin, &PartRefusal::Declined, out),
+        _ => refuse(task.origin, &PartRefusal::Forgotten, out),
+    }
+}
+
+fn answer_obstacle(cx: &mut Context, task: &Task, obstacle: Obstacle, out: &mut dyn ShardOutbox) {
+    let refusal = match obstacle {
+        Obstacle::Declined => PartRefusal::Declined,
+        Obstacle::Busy(_) | Obstacle::Conflict => PartRefusal::Conflict(empty_state(cx, task.subject.namespace)),
+    };
+    refuse(task.origin, &refusal, out);
+}
+
+/// The error of a `Resolve` that has not found the outcome.
+fn undecided() -> Refused {
+    refused(Status::Unavailable { need: 0, have: 0 }, "the owners have not decided on the transaction yet: retry")
+}
+
+impl Coordinator {
+    /// Starts a step at this owner. `bytes` is its encoding.
+    pub(in crate::coordinator) fn start_part(
+        &mut self,
+        cx: &mut Context,
+        mut task: Task,
+        (bytes, step): (&[u8], PartStep<'_>),
+        out: &mut dyn ShardOutbox,
+    ) -> Result<(), Refused> {
+        // A step that has waited comes with the hash of the key at which it waited.
+        let (id, subject) = (step.id(), &mut task.subject);
+        let hash = id.part_hash(cx.hasher.hash(subject.namespace, &subject.key));
+        (subject.hash, subject.partition, task.deadline) = (hash, hash.partition(cx.config.partitions), subject.limit);
+        if let PartStep::Finish { commits, .. } = step {
+            self.finish_part(cx, task, commits, out);
+        } else if let Some(record) = self.edits.commit.reply_of(id) {
+            answer_from_record(cx, &task, record.reply, out);
+        } else {
+            match self.propose_part(cx, &task.subject, step, out) {
+                Ok(awaited) => self.open_part(cx, task, awaited),
+                Err(Obstacle::Busy(key))
+                    if let deadline_ms = cx.millis_until(task.deadline)
+                        && let request = task.subject.request(Op::Transact { step: bytes })
+                        && cx.wait_as_part(key, task.origin, &Request { deadline_ms, ..request }) => {}
+                Err(_) if matches!(step, PartStep::Resolve(_)) => return Err(undecided()),
+                Err(obstacle) => answer_obstacle(cx, &task, obstacle, out),
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins the attempt of a `Prepare` or a `Resolve`.
+    fn propose_part(
+        &mut self,
+        cx: &mut Context,
+        subject: &RequestKey,
+        step: PartStep<'_>,
+        out: &mut dyn ShardOutbox,
+    ) -> Result<Awaited, Obstacle> {
+        let RequestKey { namespace, hash, .. } = *subject;
+        if cx.intents.covering(hash).is_some() {
+            return Err(Obstacle::Busy(hash));
+        }
+        if self.standing(cx, subject) != Standing::Connected || self.edits.parts.get(hash).is_some() {
+            return Err(Obstacle::Declined);
+        }
+        let rules = *cx.replica.rules(namespace).expect("a request has a known namespace");
+        let voters = cx.voters(&rules, subject.partition).expect("a proposer is an owner");
+        let (role, keys, reply, awaited) = match step {
+            PartStep::Prepare(request) => {
+                let keys = super::part_keys::evaluate(cx, &rules, subject, (&request, voters.acks()))?;
+                let waits_for_disks = request.role == Role::Primary && rules.ack.is_durable();
+                (request.role, keys, COMMITTED, if waits_for_disks { Awaited::Storage } else { Awaited::Votes })
+            }
+            PartStep::Resolve(_) | PartStep::Finish { .. } => {
+                (Role::Primary, Default::default(), ABORTED, Awaited::Abort)
+            }
+        };
+        let mut records = Vec::with_capacity(32);
+        ReplyRecord { id: step.id(), reply }.append_to(&mut records);
+        let (asked, quorum) = (reachable(cx, &voters), commit_quorum(&rules));
+        let proposal = Proposal { namespace, hash, role, quorum, voters, asked, keys, records };
+        if !cx.make_room_for(proposal.bytes() + PART_BYTES) {
+            return Err(Obstacle::Declined);
+        }
+        let effects = proposal.keys.iter().filter(|it| it.key.effect.is_some()).count();
+        cx.stats.puts += effects.saturating_sub(1) as u64;
+        self.edits.commit.propose(cx, proposal, out);
+        Ok(awaited)
+    }
+
+    fn open_part(&mut self, cx: &mut Context, task: Task, awaited: Awaited) {
+        cx.ledger.add(Account::RequestHeap, PART_BYTES);
+        self.edits.due = Some(self.edits.due.map_or(task.deadline, |due| due.min(task.deadline)));
+        self.edits.parts.insert(task.subject.hash, OpenPart { task, awaited, writes: 0 });
+    }
+
+    /// Takes the step that waits for this part, if `is_answered` accepts it.
+    fn take_part(&mut self, cx: &mut Context, hash: KeyHash, is_answered: fn(Awaited) -> bool) -> Option<OpenPart> {
+        self.edits.parts.get(hash).filter(|part| is_answered(part.awaited))?;
+        cx.ledger.subtract(Account::RequestHeap, PART_BYTES);
+        self.edits.parts.remove(hash)
+    }
+
+    fn finish_part(&mut self, cx: &mut Context, task: Task, commits: bool, out: &mut dyn ShardOutbox) {
+        let hash = task.subject.hash;
+        let may_store = self.edits.commit.is_prepared(cx, hash) && self.edits.parts.get(hash).is_none();
+        self.edits.commit.end_secondary(cx, hash, Some(commits), out);
+        match (commits, may_store) {
+            (true, true) => self.open_part(cx, task, Awaited::Storage),
+            (true, false) => refuse(task.origin, &PartRefusal::Declined, out),
+            (false, _) => accept(cx, &task, 1, out),
+        }
+        self.with_commit(cx, out, |_, _, _| {});
+    }
+
+    pub(super) fn on_part_event(
+        &mut self,
+        cx: &mut Context,
+        hash: KeyHash,
+        event: PartEvent,
+        out: &mut dyn ShardOutbox,
+    ) {
+        match event {
+            PartEvent::Ended(outcome) => self.on_part_ended(cx, hash, *outcome, out),
+            PartEvent::Prepared(acks) | PartEvent::Stored(acks) => {
+                self.take_part(cx, hash, |_| true).inspect(|part| accept(cx, &part.task, acks, out));
+            }
+            PartEvent::Overdue => ask_primary(cx, hash, out),
+            PartEvent::Undelivered(intent) => self.write_part(cx, hash, &intent, out),
+        }
+    }
+
+    fn on_part_ended(&mut self, cx: &mut Context, hash: KeyHash, outcome: Outcome, out: &mut dyn ShardOutbox) {
+        if let Outcome::Committed { intent, acks, .. } = outcome {
+            self.edits.commit.deliver(cx, hash, intent.expect("a part has an intent"), out);
+            match self.take_part(cx, hash, |awaited| awaited != Awaited::Storage) {
+                Some(OpenPart { task, awaited: Awaited::Abort, .. }) => answer_from_record(cx, &task, ABORTED, out),
+                Some(OpenPart { task, .. }) => accept(cx, &task, acks, out),
+                None => {}
+            }
+            return;
+        }
+        let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash, |_| true) else { return };
+        match outcome {
+            Outcome::Repeated(record) => {
+                answer_from_record(cx, &task, ReplyRecord::all(&record).next().map_or(&[], |it| it.reply), out);
+            }
+            _ if awaited == Awaited::Abort => on_begun(cx, task.origin, Err(undecided()), out),
+            Outcome::Aborted(Objection::Conflict) => answer_obstacle(cx, &task, Obstacle::Conflict, out),
+            Outcome::Aborted(_) => answer_obstacle(cx, &task, Obstacle::Declined, out),
+            Outcome::Unknown | Outcome::Committed { .. } => {
+                answer_failure(cx, task.origin, Status::Unknown, None, true, out)
+            }
+        }
+    }
+
+    /// Writes each effect of a committed part as an ordinary write.
+    fn write_part(&mut self, cx: &mut Context, hash: KeyHash, intent: &WriteIntent, out: &mut dyn ShardOutbox) {
+        let waiting = self.edits.parts.get_mut(hash).filter(|part| part.awaited == Awaited::Storage);
+        // The last count is that of this function.
+        let waiting = waiting.map(|part| part.writes = intent.effects().count() + 1);
+        let origin = if waiting.is_some() { Origin::Turn(hash) } else { Origin::Nobody };
+        for (key, effect, _) in intent.effects() {
+            let written = self.write_again(cx, origin, &key, &effect, out);
+            on_begun(cx, Origin::Nobody, Ok(()), out);
+            if let Err(Refused(status, text)) = written {
+                cx.mark_urgent(key.hash);
+                // A flush has come after the commit.
+                let is_void = cx.replica.is_void(key.namespace, effect.version);
+                let stored = if is_void { Ok(QuorumInfo::default()) } else { Err((status, Some(text.into()))) };
+                waiting.inspect(|()| self.on_part_written(cx, hash, &stored, out));
+            }
+        }
+        waiting.inspect(|()| self.on_part_written(cx, hash, &Ok(QuorumInfo::default()), out));
+    }
+
+    /// Replicates a stored effect, or the entry that has followed it.
+    fn write_again(
+        &mut self,
+        cx: &mut Context,
+        origin: Origin,
+        key: &KeyRef<'_>,
+        effect: &Entry<'_>,
+        out: &mut dyn ShardOutbox,
+    ) -> Result<(), Refused> {
+        let request = own_request(cx, key.namespace, key.key, Op::Delete { condition: Condition::Always });
+        let rules = *rules_in(cx, key.namespace)?;
+        let (subject, _) = validate(cx, &rules, &Classified::new(&request, key.hash))?;
+        let route = self.route_of_effect(cx, &subject, effect)?;
+        let held = replicable_entry(cx, &subject).filter(|held| held.version >= effect.version);
+        let entry = held.as_ref().map_or(*effect, |held| held.as_entry());
+        let task = Task { origin, deadline: subject.limit, subject: RequestKey { conditional: true, ..subject } };
+        self.start_write(cx, &route, task, NewWrite::committed(&entry, None), out)
+    }
+
+    /// An ordinary write of a part's effect has its W votes, or has failed.
+    pub(super) fn on_part_written(
+        &mut self,
+        cx: &mut Context,
+        hash: KeyHash,
+        stored: &Stored,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let Some(part) = self.edits.parts.get_mut(hash).filter(|part| part.writes > 0) else { return };
+        part.writes -= 1;
+        if (part.writes == 0 || stored.is_err())
+            && let Some(OpenPart { task, .. }) = self.take_part(cx, hash, |_| true)
+        {
+            match stored {
+                Ok(_) => accept(cx, &task, task.subject.write, out),
+                Err((status, text)) => answer_failure(cx, task.origin, *status, text.as_deref(), true, out),
+            }
+        }
+    }
+
+    /// An owner of a primary part has answered `ask_primary`, unless the reply is for a batch log.
+    pub(in crate::coordinator) fn on_resolved(
+        &mut self,
+        cx: &mut Context,
+        reply: &Reply<'_>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let commits = match (reply.status, reply.body) {
+            (Status::Ok, _) => Some(true),
+            (Status::Conflict, ReplyBody::Value { value, .. }) => {
+                (PartRefusal::decode(value) == Some(PartRefusal::Declined)).then_some(false)
+            }
+            _ => return,
+        };
+        let asker = cx.intents.iter().find(|(hash, intent)| resolve_id(*hash, intent) == reply.id);
+        if let Some(hash) = asker.map(|(hash, _)| hash) {
+            self.with_commit(cx, out, |commit, cx, out| commit.end_secondary(cx, hash, commits, out));
+        }
+    }
+
+    /// Fails the steps whose deadline is at or before `time`. Their attempts go on.
+    pub(super) fn time_out_parts(&mut self, cx: &mut Context, time: Mono, out: &mut dyn ShardOutbox) {
+        for hash in self.edits.parts.hashes(|part| part.task.deadline <= time) {
+            let part = self.edits.parts.get_mut(hash).expect("it was just found");
+            part.task.deadline = super::TIMED_OUT;
+            let origin = std::mem::replace(&mut part.task.origin, Origin::Nobody);
+            answer_failure(cx, origin, Status::Unknown, None, true, out);
+        }
+    }
+}
+
+/// Asks an owner of the primary part for the outcome of a secondary one. This node comes first, and each round asks
+/// the next. Its shard for that part may be another one, so the step travels as a message.
+fn ask_primary(cx: &mut Context, part: KeyHash, out: &mut dyn ShardOutbox) {
+    let Some(intent) = cx.intents.get(part) else { return };
+    let (Role::Secondary(namespace, key), Some(id)) = (&intent.role, intent.transaction()) else { return };
+    let hash = cx.hasher.hash(*namespace, key);
+    let (partition, me) = (hash.partition(cx.config.partitions), cx.routes.me());
+    let mut owners = cx.view.owners(partition, cx.replica.copies(*namespace)).0.to_vec();
+    owners.retain(|owner| cx.view.members[usize::from(*owner)].up);
+    owners.sort_by_key(|owner| (Some(*owner) != me, !cx.reachable(*owner)));
+    let Some(to) = owners.get(usize::from(intent.rounds.saturating_sub(1)) % owners.len().max(1)) else { return };
+    let step = Step::Part(PartStep::Resolve(id)).encode();
+    let request = own_request(cx, *namespace, key, Op::Transact { step: &step });
+    out.send(
+        cx.shard_of(*to, partition),
+        &PeerMessage::Forward { id: resolve_id(part, intent), hash, hops: 0, request },
+    );
+}
