@@ -27,6 +27,7 @@ pub struct Profile {
     pub(crate) deadline: Deadline,
     pub(crate) metered_deadline: Option<Duration>,
     pub(crate) edit_reply_timeout: Option<Duration>,
+    pub(crate) relays_edits: bool,
     pub(crate) attempt_read: Duration,
     pub(crate) attempt_write: Duration,
     pub(crate) dial: Duration,
@@ -44,6 +45,7 @@ impl Default for Profile {
             deadline: Deadline::After(Duration::from_secs(1)),
             metered_deadline: None,
             edit_reply_timeout: None,
+            relays_edits: false,
             attempt_read: Duration::from_millis(300),
             attempt_write: Duration::from_millis(550),
             dial: Duration::from_secs(1),
@@ -101,6 +103,14 @@ impl Profile {
     #[must_use]
     pub fn metered_deadline(mut self, deadline: Duration) -> Self {
         self.metered_deadline = Some(deadline);
+        self
+    }
+
+    /// Sends edits through the embedded node, which repeats them exactly once if an owner fails. The Redis port uses it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn relay_edits(mut self) -> Self {
+        self.relays_edits = true;
         self
     }
 

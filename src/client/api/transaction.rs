@@ -11,7 +11,7 @@ use crate::engine::shared::Shared;
 use crate::net::connection::Connection;
 use crate::net::pending::Body;
 use crate::profile::Deadline;
-use crate::{Error, ErrorKind, Mesh};
+use crate::{Error, ErrorKind, Mesh, NamespaceId};
 use bytes::Bytes;
 use meshwork_core::transaction::step::Step;
 use meshwork_core::transaction::{self, CallError, Key, Response};
@@ -96,8 +96,8 @@ impl TransactionHost {
     }
 
     /// See `Host::part_of`.
-    pub fn part_of(&self, (namespace, key): &Key, copies: u8) -> Option<(u64, bool)> {
-        Some(self.0.table.load().as_ref().as_ref()?.part_of(*namespace, key, copies))
+    pub fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<(u64, bool)> {
+        Some(self.0.table.load().as_ref().as_ref()?.part_of(namespace, key, copies))
     }
 
     /// The links to live nodes for a key's log: the embedded node's if `is_own`, else those of the others.

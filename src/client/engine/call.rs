@@ -674,6 +674,10 @@ impl LentCall<'_, '_> {
     /// its reply then share packets with the replication between the two nodes.
     #[inline]
     fn forwarding_link(&self) -> Option<Arc<Connection>> {
+        if self.profile().relays_edits && self.pinned.is_none() && self.payload.is_relayed() {
+            let link = self.mesh.table.load().as_ref().as_ref()?.relay(self.hash?, &*self.mesh)?.clone();
+            return (!link.avoided()).then_some(link);
+        }
         let is_forwarded = self.may_be_forwarded
             && self.attempts == 0
             && self.mesh.in_flight.load(Ordering::Relaxed) <= FORWARDED_IN_FLIGHT_MAX;

@@ -6,6 +6,7 @@ use meshwork_core::{
     transaction::step,
     wire::{Condition, Op, ReadPurpose, Ttl, control::ClientControl},
 };
+use meshwork_core::{limits::BULK_BYTES_MIN, transaction::step::Step};
 
 /// The operation of a call.
 pub(crate) enum Payload<V, C = ClientControl> {
@@ -97,6 +98,18 @@ impl<'a> LentPayload<'a> {
             &Self::List { from, most, value_bytes } => Op::List { from, most, value_bytes },
             Self::Control(_) | Self::Inquiry(_) => return None,
         })
+    }
+
+    /// Whether a node that forwards it leaves a silent owner sooner than a client could. See `Profile::relay_edits`.
+    pub(crate) fn is_relayed(&self) -> bool {
+        let is_wanted = match self {
+            Self::Step(bytes) => matches!(
+                Step::decode(bytes),
+                Some(Step::Peek { .. } | Step::Read { .. } | Step::Apply { .. } | Step::Part(_))
+            ),
+            _ => self.is_guarded(),
+        };
+        is_wanted && self.op().is_some_and(|op| op.payload_bytes() < BULK_BYTES_MIN)
     }
 
     /// Whether its effect depends on the current value. The first live owner decides such operations.

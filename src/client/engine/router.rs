@@ -140,6 +140,11 @@ impl RoutingTable {
         Some((member.shard_of(partition), member.link(partition, links)?))
     }
 
+    /// The link to the embedded node's shard for a key, if that node is a member.
+    pub(crate) fn relay(&self, hash: KeyHash, links: &dyn Links) -> Option<&Arc<Connection>> {
+        self.members.get(usize::from(self.here?))?.link(hash.partition(self.ring.partitions()), links)
+    }
+
     /// The node in this process and a key's partition, if that node owns the key.
     #[inline]
     fn owner_here(&self, hash: KeyHash) -> Option<(&Member, PartitionId)> {

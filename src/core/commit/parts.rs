@@ -59,6 +59,9 @@ impl Delivery {
 fn store_all(cx: &mut Context, intent: &WriteIntent) -> bool {
     let Some(rules) = cx.replica.live_rules(intent.namespace).copied() else { return true };
     let (slot, is_own, mut has_all) = (rules.slot, intent.attempt.actor == cx.config.actor, true);
+    let hashes = || intent.keys.iter().filter(|key| key.effect.is_some()).map(|key| key.hash);
+    cx.replica.prefetch_trees(hashes());
+    cx.replica.prefetch(hashes());
     for (key, effect, base) in intent.effects() {
         let partition = key.hash.partition(cx.config.partitions);
         if cx.state_under(&rules, partition) == ReplicaState::Fallback {

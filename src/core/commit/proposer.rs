@@ -84,7 +84,7 @@ pub(super) struct Attempt {
     no: VoterSet,
     /// The voters whose link has closed since the `Prepare`.
     lost: VoterSet,
-    /// Those of `no` that would object to another attempt too, and the gravest reason.
+    /// The voters that are gone, or would object to another attempt too, and the gravest reason.
     unable: VoterSet,
     objection: Objection,
     repeated: Option<Box<[u8]>>,
@@ -143,7 +143,7 @@ impl Attempt {
     }
 
     fn abort(self) -> Outcome {
-        let may_succeed = self.voters.is_quorum((self.asked | PROPOSER) & !self.unable);
+        let may_succeed = self.voters.is_quorum(!self.unable);
         let objection = if may_succeed { Objection::Conflict } else { self.objection };
         self.repeated.map_or(Outcome::Aborted(objection), Outcome::Repeated)
     }
@@ -165,6 +165,7 @@ impl Commit {
         let attempt = Attempt {
             id,
             role: role.map(drop),
+            unable: !(asked | PROPOSER | voters.may_be_alive(cx)),
             voters,
             started: now,
             has_intent: bytes > 0,
@@ -172,7 +173,6 @@ impl Commit {
             yes: PROPOSER,
             no: 0,
             lost: 0,
-            unable: 0,
             objection: Objection::Conflict,
             repeated: None,
             has_laggard: false,

@@ -150,7 +150,8 @@ impl Commit {
         (namespace, ballot, record): (NamespaceId, Ballot, &[u8]),
         out: &mut dyn ShardOutbox,
     ) {
-        let is_kept = ReplyRecord::all(record).any(|record| self.replies.find(record.id) == Some(record));
+        let is_kept =
+            ReplyRecord::all(record).next().is_some_and(|record| self.replies.find(record.id) == Some(record));
         if let Some(commits) = self.known_outcome(cx, id).or(is_kept.then_some(true)) {
             return send(from, id, &CommitMessage::Outcome { commits }, out);
         }

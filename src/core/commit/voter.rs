@@ -96,13 +96,18 @@ fn voters_of(cx: &Context, from: PeerShard, rules: &NamespaceRules, prepare: &Pr
     Voters::of(from.node, rings, (prepare.hash.partition(cx.config.partitions), rules.n), prepare.quorum)
 }
 
-/// Checks that this copy has nothing, and has forgotten nothing, that the attempt has missed.
-fn check_base(cx: &Context, rules: &NamespaceRules, change: &KeyChange<'_>) -> Result<(), Objection> {
-    let (&KeyChange { key, base, known, has_read, .. }, slot) = (change, rules.slot);
+/// Checks that this copy has nothing, and has forgotten nothing, that the attempt has missed. Returns whether it cannot
+/// store the effect without a pull or a load.
+fn check_base(cx: &Context, rules: &NamespaceRules, change: &KeyChange<'_>) -> Result<bool, Objection> {
+    let (&KeyChange { key, base, known, has_read, effect, .. }, slot) = (change, rules.slot);
+    // A patch is for a flat, typed value.
+    let is_large = !change.is_patch && effect.is_some_and(|effect| effect.is_large());
     let ghost = match cx.replica.peek(slot, key.hash, key.key) {
-        Lookup::Found(Entry { version, .. }) | Lookup::Cold(version) => {
-            return if version <= base { Ok(()) } else { Err(Objection::Conflict) };
+        Lookup::Found(Entry { version, .. }) | Lookup::Cold(version) if version > base => {
+            return Err(Objection::Conflict);
         }
+        Lookup::Found(held) => return Ok(held.version != base && effect.is_some() && (is_large || held.is_large())),
+        Lookup::Cold(_) => return Ok(effect.is_some_and(|effect| Kind::of_value(effect.value()).is_some())),
         Lookup::Absent | Lookup::Ghost(_) if cx.loss_at(key.namespace, key.hash).is_some() => {
             return Err(Objection::Unready);
         }
@@ -116,16 +121,7 @@ fn check_base(cx: &Context, rules: &NamespaceRules, change: &KeyChange<'_>) -> R
     let is_refused =
         |it: Entry<'_>| cx.replica.may_have_forgotten(slot, &key, (it.version, it.is_lasting()), watermark);
     let is_stale = ghost.max(evicted).max(cx.replica.flushed(slot)) > known.max(base);
-    if is_stale || change.effect.and_then(is_refused).is_some() { Err(Objection::Conflict) } else { Ok(()) }
-}
-
-/// Whether this copy cannot store an effect without a pull or a load.
-fn is_behind(cx: &Context, rules: &NamespaceRules, change: &KeyChange<'_>, effect: &Entry<'_>) -> bool {
-    match cx.replica.peek(rules.slot, change.key.hash, change.key.key) {
-        Lookup::Found(held) => held.version != change.base && (effect.is_large() || held.is_large()),
-        Lookup::Cold(_) => Kind::of_value(effect.value()).is_some(),
-        Lookup::Ghost(_) | Lookup::Absent => effect.is_large(),
-    }
+    if is_stale || effect.and_then(is_refused).is_some() { Err(Objection::Conflict) } else { Ok(is_large) }
 }
 
 /// Checks that this copy of a partition may vote. `is_read`: the proposer reads the layout in which it is an owner.
@@ -146,7 +142,7 @@ fn check_key(cx: &mut Context, rules: &NamespaceRules, change: &KeyChange<'_>) -
     if cx.intents.covering(key.hash).is_some() || cx.locks.contains(key.hash) {
         return Err(Objection::Conflict);
     }
-    check_base(cx, rules, change)?;
+    let is_behind = check_base(cx, rules, change)?;
     let effect = match &change.effect {
         Some(patch) if change.is_patch => Some(cx.replica.patched(rules.slot, key, patch).ok_or(Objection::Conflict)?),
         effect => effect.as_ref().map(OwnedEntry::from),
@@ -157,7 +153,6 @@ fn check_key(cx: &mut Context, rules: &NamespaceRules, change: &KeyChange<'_>) -
         Err(Unfit::TooLarge) => return Err(Objection::TooLarge),
         Err(Unfit::Full(_)) => return Err(Objection::Full),
     }
-    let is_behind = entry.is_some_and(|entry| is_behind(cx, rules, change, &entry));
     Ok((KeyEffect { hash: key.hash, key: KeyBytes::from(key.key), base: change.base, effect }, is_behind))
 }
 
@@ -218,13 +213,24 @@ impl Commit {
         if is_decided_elsewhere || cx.intents.covering(hash).is_some() {
             return Err(Objection::Conflict);
         }
-        let (mut keys, mut is_behind) = (SmallVec::<KeyEffect, 1>::new(), false);
+        let mut changes = SmallVec::<KeyChange<'_>, 16>::new();
         for change in prepare.changes() {
-            let change = change.map_err(|_| Objection::OtherView)?;
+            changes.push(change.map_err(|_| Objection::OtherView)?);
+        }
+        if changes.len() > 1 {
+            cx.replica.prefetch(
+                changes
+                    .iter()
+                    .map(|change| change.key.hash)
+                    .filter(|hash| cx.has_partition(hash.partition(cx.config.partitions))),
+            );
+        }
+        let (mut keys, mut is_behind) = (SmallVec::<KeyEffect, 1>::with_capacity(changes.len()), false);
+        for change in &changes {
             if role.is_part() {
                 check_ready(cx, &rules, change.key.hash, true)?;
             }
-            let (key, lags) = check_key(cx, &rules, &change)?;
+            let (key, lags) = check_key(cx, &rules, change)?;
             is_behind |= lags;
             keys.push(key);
         }

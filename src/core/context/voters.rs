@@ -6,6 +6,7 @@
 use super::Context;
 use crate::id::{NodeId, PartitionId};
 use crate::limits::COPIES_MAX;
+use crate::owners::is_up;
 use crate::replica::NamespaceRules;
 use crate::ring::Ring;
 use smallvec::SmallVec;
@@ -90,6 +91,14 @@ impl Voters {
     pub(crate) fn members(&self, cx: &Context, holds: impl Fn(u16) -> bool) -> VoterSet {
         let is_in = |node: &NodeId| cx.member_of(*node).is_some_and(&holds);
         self.nodes.iter().rev().fold(0, |set, node| set << 1 | VoterSet::from(is_in(node)))
+    }
+
+    /// The other voters that may still answer. After a pause of this process, all its peers seem to be gone.
+    pub(crate) fn may_be_alive(&self, cx: &Context) -> VoterSet {
+        let now = cx.now.mono;
+        self.members(cx, |member| {
+            cx.peers.is_resuming(now) || is_up(&cx.view, member) && !cx.peers.is_gone(member, now)
+        })
     }
 
     /// Whether the yes votes of these voters commit an attempt.

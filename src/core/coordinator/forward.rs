@@ -21,7 +21,7 @@ use crate::intent::{Classified, Intent};
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::time::{Mono, Wall};
-use crate::transaction::step;
+use crate::transaction::step::{self, Step};
 use crate::wire::carried_vote::CarriedVote;
 use crate::wire::client::{Reply, Request, Status};
 use crate::wire::peer::PeerMessage;
@@ -39,6 +39,8 @@ pub(super) struct Forwarded {
     pub(super) writes: bool,
     /// Whether it is a write that depends on the key's value, such as an edit.
     pub(super) is_edit: bool,
+    /// Its sender can go on without the reply, so it ends as soon as the owner is silent or lost.
+    pub(super) may_abandon: bool,
     /// The lock that this node completes after a provisional grant.
     pub(super) lock: Option<ForwardedLock>,
     /// The `RequestOptions::deadline` that the request came with. No extension passes it.
@@ -47,6 +49,13 @@ pub(super) struct Forwarded {
     pub(super) waits_until: Mono,
     /// The frame of an edit that this node may start again (`edits::retries`).
     pub(super) retry: Option<Box<[u8]>>,
+}
+
+impl Forwarded {
+    /// Whether it can go on without its owner.
+    pub(super) fn may_leave(&self) -> bool {
+        self.retry.is_some() || self.may_abandon
+    }
 }
 
 /// Chooses a reachable owner, in this zone if possible. `near_turn` selects among the owners in this zone, and
@@ -159,9 +168,24 @@ impl Coordinator {
         // This node must lock the copy that has voted for a lock, so it drops a client's vote.
         let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
+        let may_abandon = is_embedded
+            && matches!(
+                classified.intent,
+                Intent::Query(_) | Intent::Step(_, Some(Step::Part(_) | Step::Peek { .. } | Step::Read { .. }))
+            );
         let task = Task { origin, subject, deadline };
-        let forwarded =
-            Forwarded { task, started: now, to, writes, is_edit, lock, client_deadline, waits_until, retry };
+        let forwarded = Forwarded {
+            task,
+            started: now,
+            to,
+            writes,
+            is_edit,
+            may_abandon,
+            lock,
+            client_deadline,
+            waits_until,
+            retry,
+        };
         let (id, parked) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
         meter(cx, (id, &parked.task().subject), to, WindowKind::forward, bytes);
         cx.stats.forwarded += 1;
@@ -212,6 +236,26 @@ impl Coordinator {
             Some(_) => {}
             None => cx.stats.late_votes += 1,
         }
+    }
+
+    /// The owner of a forwarded request is silent or lost. The request goes on elsewhere, if that is safe.
+    pub(super) fn leave_owner(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
+        match self.requests.get(id) {
+            Some(Operation::Forwarded(it)) if it.may_abandon && self.has_other_owner(cx, it) => {
+                let may_be_applied = it.is_edit;
+                self.fail(cx, id, Status::NotOwner, Some("an owner of the key is silent: retry"), may_be_applied, out);
+            }
+            Some(Operation::Forwarded(it)) if it.retry.is_some() && self.has_other_owner(cx, it) => {
+                self.retry_forwarded(cx, id, out);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether another owner is live. Otherwise the asked one may still answer.
+    fn has_other_owner(&self, cx: &Context, Forwarded { task, to, .. }: &Forwarded) -> bool {
+        let owners = cx.view.owners(task.subject.partition, task.subject.copies).0;
+        self.first_live(cx, owners, cx.routes.me(), self.is_fit(cx)).is_some_and(|first| first != *to)
     }
 
     pub(super) fn time_out_forwarded(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {

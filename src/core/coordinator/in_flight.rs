@@ -231,7 +231,7 @@ impl InFlight {
                 // The next soft timeout asks owners that have come back.
                 Operation::Read(_) | Operation::DirectRead(_) | Operation::HeldReply(_) => true,
                 Operation::Write(_) | Operation::SmallWrite(_) => operation.task().origin != Origin::Nobody,
-                Operation::Forwarded(forwarded) => forwarded.retry.is_some(),
+                Operation::Forwarded(forwarded) => forwarded.may_leave(),
             };
             self.due.add_next(cx.now.mono, fired, operation.task().deadline, repeats);
             self.leave_queue(fired.id);
@@ -391,6 +391,7 @@ mod tests {
         let task = Task { origin: Origin::Nobody, subject, deadline: Mono(u64::MAX) };
         let forwarded = Forwarded {
             retry: None,
+            may_abandon: false,
             task,
             started: Mono(0),
             to: 0,

@@ -219,12 +219,12 @@ impl Coordinator {
                     self.continue_write(cx, id, next, out);
                 }
                 (Some(Operation::Forwarded(forwarded)), TimerKind::SoftTimeout) => {
-                    // An edit that may be retried gets this timer again, for a peer that falls silent later.
-                    let last_timer = forwarded.retry.as_ref().map(|_| cx.now.mono - WRITE_SOFT_TIMEOUT);
+                    // A request that may leave its owner gets this timer again, for a peer that falls silent later.
+                    let last_timer = forwarded.may_leave().then(|| cx.now.mono - WRITE_SOFT_TIMEOUT);
                     let since = forwarded.started.max(last_timer.unwrap_or_default());
                     cx.peers.on_silence(forwarded.to, since, cx.now.mono);
                     if cx.peers.refuses(forwarded.to, cx.now.mono) {
-                        self.retry_elsewhere(cx, id, out);
+                        self.leave_owner(cx, id, out);
                     }
                 }
                 (Some(Operation::Forwarded(_)), TimerKind::Timeout) => self.time_out_forwarded(cx, id, out),
@@ -281,8 +281,11 @@ impl Coordinator {
                 let next = write.record(cx, id, member, WriteResponse::Lost, out);
                 self.continue_write(cx, id, next, out);
             }
-            Some(Operation::Forwarded(it)) if it.to == member && it.retry.is_some() => {
-                self.retry_elsewhere(cx, id, out)
+            Some(Operation::Forwarded(it))
+                if it.to == member && (it.retry.is_some() || it.may_abandon && it.is_edit) =>
+            {
+                cx.windows.on_ended(id);
+                self.leave_owner(cx, id, out);
             }
             // A write may still run there until its deadline, so the caller must not retry earlier.
             Some(Operation::Forwarded(it)) if it.to == member && it.task.subject.options.deadline.is_none() => {
@@ -293,6 +296,8 @@ impl Coordinator {
                 cx.peers.on_vote_missing(member, cx.now.mono);
                 self.forward_direct_read(cx, id, out);
             }
+            // Packets on a new link must not extend it.
+            Some(Operation::Forwarded(it)) if it.to == member => cx.windows.on_ended(id),
             Some(Operation::Forwarded(_) | Operation::DirectRead(_) | Operation::HeldReply(_)) => {}
             Some(Operation::SmallWrite(_)) => unreachable!("it was widened"),
         }

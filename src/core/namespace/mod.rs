@@ -307,6 +307,12 @@ impl Namespace {
         obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
+    /// Whether each read sees all acknowledged writes: the quorums overlap, and no other region writes.
+    #[doc(hidden)]
+    pub fn is_exact(&self) -> bool {
+        self.r + self.w > self.n && self.regions.is_empty()
+    }
+
     /// Whether leases serve its reads. That takes `Reads::Leased` in a sloppy namespace in memory, with R above 1,
     /// R + W > N, and no regions.
     pub fn has_leased_reads(&self) -> bool {

@@ -18,9 +18,10 @@ use super::parts::ByParts;
 use super::step::{KeyState, ScriptTimes, Step};
 use super::{Draft, EFFECT_BYTES_MAX, WINDOW_STEPS};
 use crate::value::Version;
+use crate::wire::commit::RequestId;
 
 /// After this many conflicts a transaction takes locks.
-const CONFLICTS_MAX: u32 = 2;
+pub(super) const CONFLICTS_MAX: u32 = 2;
 /// A long program may run again so often after its deadline, because it needs that many runs to get its locks.
 const LATE_RERUNS_MAX: u32 = 3;
 /// A transaction that holds locks waits this many milliseconds for the read of an absent key, and then locks the key.
@@ -50,6 +51,8 @@ pub enum Abort<E> {
     Timeout,
     /// Its effects exceed `EFFECTS_BYTES_MAX`, or one of them does not fit a frame.
     TooLarge,
+    /// The forwarded request with this id must not run here (`Transaction::set_fences`).
+    Fenced(RequestId),
     /// A node sent a malformed reply.
     Malformed,
     /// A write was not acknowledged. Either all effects are applied, perhaps later from the log, or none.
@@ -155,10 +158,8 @@ impl Transaction {
         if survey.effects == 0 && (is_optimistic || survey.used <= 1 && !survey.is_unconfirmed && !has_stale_draft) {
             return self.validate(host, survey, deadline).await;
         }
-        if is_optimistic && survey.used == 1 && !survey.has_long_effect {
-            return self.apply(host, deadline).await;
-        }
-        let may_have_parts = is_optimistic && !survey.has_long_effect;
+        let is_short = is_optimistic && !survey.has_long_effect;
+        let may_have_parts = is_short && (survey.used > 1 || !self.fences.is_empty());
         if let Some(mut parts) = may_have_parts.then(|| self.parts(host, survey.used)).flatten() {
             if survey.may_miss_value {
                 if self.read_bases(host, deadline).await? == Verdict::Rerun {
@@ -167,7 +168,7 @@ impl Transaction {
                 parts = self.parts(host, survey.used).unwrap_or(parts);
             }
             match self.commit_parts(host, &parts, deadline).await? {
-                ByParts::Committed(verdict) => return Ok(verdict),
+                ByParts::Committed(acks) => return Ok(Verdict::Committed { acks: Some(acks) }),
                 ByParts::Conflict(_) if self.gives_way && self.conflicts + 1 >= CONFLICTS_MAX => {
                     return Err(Abort::Timeout);
                 }
@@ -176,11 +177,18 @@ impl Transaction {
                     self.contended.get_or_insert(key);
                     return Ok(Verdict::Rerun);
                 }
+                ByParts::Fenced(id) => return Err(Abort::Fenced(id)),
                 ByParts::Declined if self.gives_way => return Err(Abort::Timeout),
                 ByParts::Declined => {}
             }
         } else if self.gives_way && !is_optimistic && !survey.has_locks {
             return Err(Abort::Timeout);
+        }
+        if !self.fences.is_empty() {
+            Box::pin(self.give_up_fences(host, deadline)).await?;
+        }
+        if is_short && survey.used == 1 {
+            return self.apply(host, deadline).await;
         }
         let (lease, mut checked) = (self.lease(survey.changes), None);
         loop {

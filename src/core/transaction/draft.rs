@@ -136,6 +136,33 @@ pub(super) fn placeholder_of(value: &[u8]) -> Option<&[u8]> {
     }
 }
 
+impl Rules {
+    /// Checks that a client may write this string.
+    pub(super) fn check_string(&self, value: &[u8]) -> Result<(), DraftError> {
+        if value.len() > self.value_max as usize {
+            return Err(DraftError::TooLarge { most: self.value_max, value_max: self.value_max });
+        }
+        if Kind::of_value(value).is_some() {
+            return Err(DraftError::Invalid("the value begins like a hash, set or counter: write another value"));
+        }
+        Ok(())
+    }
+
+    /// The expiry of a new value that gets this TTL at `now`.
+    pub(super) fn expiry(&self, now: Wall, ttl: Ttl) -> Result<Option<Wall>, DraftError> {
+        let millis = match ttl {
+            Ttl::Keep | Ttl::Default => self.ttl_default,
+            Ttl::Never => None,
+            Ttl::Millis(millis) => Some(millis),
+            Ttl::At(at) => Some(at.0.saturating_sub(now.0).max(1)),
+        };
+        if millis.zip(self.ttl_max).is_some_and(|(millis, most)| millis > most) {
+            return Err(DraftError::Invalid("the ttl is above the namespace's ttl_max"));
+        }
+        Ok(millis.or(self.ttl_max).map(|millis| Wall(now.0.saturating_add(millis).min(EXPIRES_MS_MAX))))
+    }
+}
+
 impl Draft {
     pub(super) fn new(mut setting: Setting, base: Option<Revision>, mut current: Option<Stored>) -> Self {
         let mut fields_at = setting.now;
@@ -289,13 +316,7 @@ impl Draft {
             self.set_expiry(expires_at);
             return Ok(());
         }
-        let value_max = self.setting.rules.value_max;
-        if value.len() > value_max as usize {
-            return Err(DraftError::TooLarge { most: value_max, value_max });
-        }
-        if Kind::of_value(&value).is_some() {
-            return Err(DraftError::Invalid("the value begins like a hash, set or counter: write another value"));
-        }
+        self.setting.rules.check_string(&value)?;
         if self.setting.rules.has_merge_rules && self.seen.1 == Access::Overwrite {
             (self.has_plain_write, self.start, self.derived_string) = (true, Start::Replace, None);
         }
@@ -542,18 +563,10 @@ impl Draft {
 
     /// The expiry of a write with this TTL.
     fn expiry(&self, ttl: Ttl) -> Result<Option<Wall>, DraftError> {
-        let Setting { rules, now, .. } = self.setting;
-        let millis = match (ttl, &self.current) {
-            (Ttl::Keep, Some(stored)) => return Ok(stored.expires_at),
-            (Ttl::Keep | Ttl::Default, _) => rules.ttl_default,
-            (Ttl::Never, _) => None,
-            (Ttl::Millis(millis), _) => Some(millis),
-            (Ttl::At(at), _) => Some(at.0.saturating_sub(now.0).max(1)),
-        };
-        if millis.zip(rules.ttl_max).is_some_and(|(millis, most)| millis > most) {
-            return Err(DraftError::Invalid("the ttl is above the namespace's ttl_max"));
+        match (ttl, &self.current) {
+            (Ttl::Keep, Some(stored)) => Ok(stored.expires_at),
+            _ => self.setting.rules.expiry(self.setting.now, ttl),
         }
-        Ok(millis.or(rules.ttl_max).map(|millis| Wall(now.0.saturating_add(millis).min(EXPIRES_MS_MAX))))
     }
 
     /// The current state, for `restore`. It shares the value, and copies no change.

@@ -6,6 +6,7 @@
 use super::absent::{AbsentKeys, Usage};
 use super::changes::Mark;
 use super::draft::{Draft, Setting, Stored, placeholder_of};
+use super::fences::OwnedFence;
 use super::step::{KeyState, Reservation, Revision, Rules, ScriptTimes, Step};
 use super::{Host, LIST_TICKS, Limits};
 use crate::id::{ActorId, NamespaceId, TransactionId};
@@ -124,6 +125,9 @@ pub struct Transaction {
     pub(super) rules: BTreeMap<NamespaceId, Rules>,
     /// How many attempts without locks have met a conflict.
     pub(super) conflicts: u32,
+    pub(super) fences: Vec<OwnedFence>,
+    /// It has given up its fences.
+    pub(super) is_unfenced: bool,
     /// See `giving_way`.
     pub(super) gives_way: bool,
     /// How many attempts have ended their program after the deadline.
@@ -178,6 +182,8 @@ impl Transaction {
             absent: AbsentKeys::new(nonce),
             rules: BTreeMap::new(),
             conflicts: 0,
+            fences: Vec::new(),
+            is_unfenced: false,
             gives_way: false,
             late_attempts: 0,
             contended: None,

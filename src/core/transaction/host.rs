@@ -2,6 +2,7 @@
 
 use super::step::Step;
 use super::{Finishing, Key};
+use crate::id::NamespaceId;
 use crate::wire::commit::RequestNumbers;
 use bytes::Bytes;
 use std::{cell::RefCell, rc::Rc};
@@ -59,7 +60,7 @@ pub trait Host {
 
     /// The result of `step::part_of` for the first `copies` owners of a key, and whether the sender's node is one of
     /// them. `None` without a layout.
-    fn part_of(&self, key: &Key, copies: u8) -> Option<(u64, bool)>;
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<(u64, bool)>;
 
     /// The ids of this sender's commits by parts.
     fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>>;

@@ -6,7 +6,7 @@
 //! - `effect`: the difference between a draft and its base, and how an owner applies it
 //! - `drafts`: a [`Transaction`], with the drafts of all its keys; `absent`: those of its keys that have no value
 //! - `commit`: chooses the way of an attempt. It is an `async fn` over a [`Host`], and needs no runtime.
-//! - `parts`: the usual way, through the votes of the commit
+//! - `parts`: the usual way, through the votes of the commit; `fences`: the records of forwarded requests
 //! - `locking`, `log` and `writing`: the way with locks
 //! - `step`: the requests that it sends to shards, and their replies
 //!
@@ -18,6 +18,7 @@ mod commit;
 mod draft;
 mod drafts;
 pub(crate) mod effect;
+mod fences;
 mod host;
 mod locking;
 mod log;
@@ -34,8 +35,9 @@ pub use changes::Position;
 pub use commit::{Abort, Verdict};
 pub use draft::{Draft, DraftError, Stored};
 pub use drafts::{Access, Key, Transaction};
+pub use fences::{Resolved, resolve};
 pub use host::{Call, CallError, Host, Response};
-pub use parts::Finishing;
+pub use parts::{Finishing, NewString, Overwritten};
 
 use crate::limits::VALUE_BYTES_MAX;
 use std::time::Duration;

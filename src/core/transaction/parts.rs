@@ -6,20 +6,26 @@
 //! - The sender decides nothing after that. It learns the outcome from the primary part.
 //! - The id of a committed attempt ends only when a quorum of each secondary part has stored its effects.
 
-use super::commit::{Abort, Verdict};
+use super::commit::{Abort, CONFLICTS_MAX};
 use super::drafts::{Key, Transaction};
+use super::effect::Effect;
+use super::fences::{OwnedFence, Resolved, resolve};
 use super::host::{Call, Host, Response, call};
-use super::step::{PartKey, PartRefusal, PartRequest, PartStep, Step};
+use super::step::{Fence, PartKey, PartRefusal, PartRequest, PartStep, Rules, Step};
 use super::{LEASE_MAX, RETRY_MS, millis};
+use crate::id::NamespaceId;
+use crate::limits::KEY_BYTES_MAX;
+use crate::time::Wall;
+use crate::value::Hlc;
+use crate::wire::Ttl;
 use crate::wire::commit::{RequestId, RequestNumbers, Role};
+use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 /// An attempt with more keys or bytes takes locks. An owner handles a part without a break.
 const KEYS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 256 << 10;
-/// The wait before the sender asks again for the outcome.
-const RESOLVE_BACKOFF_MS: u64 = 20;
 
 /// The id of a committed attempt, until its secondary parts are stored.
 #[derive(Debug)]
@@ -39,13 +45,30 @@ impl Finishing {
     }
 }
 
+/// A key, its new string, and the TTL.
+pub type NewString<'a> = (&'a Bytes, &'a [u8], Ttl);
+
+/// How `Transaction::overwrite` has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overwritten {
+    /// All strings are written, each with at least so many votes.
+    Committed(u8),
+    /// Nothing was written, because of conflicts or a lack of owners.
+    Refused,
+    /// Nothing was sent, because a write is invalid, or the strings need locks.
+    NeedsDrafts,
+}
+
 /// How a commit by parts has ended.
 pub(super) enum ByParts {
-    Committed(Verdict),
+    /// It has the fewest votes of a part.
+    Committed(u8),
     /// Nothing was written, because a key has changed or has another intent. It has the first key of that part.
     Conflict(Key),
     /// Nothing was written. Locks may succeed, or give the reason.
     Declined,
+    /// See `Abort::Fenced`.
+    Fenced(RequestId),
 }
 
 /// See the module.
@@ -55,7 +78,33 @@ pub(super) struct Part {
     place: u64,
     /// Encoded `PartKey`s.
     keys: Vec<u8>,
+    fences: Vec<u8>,
     effects: usize,
+    /// The sender's node is an owner.
+    is_local: bool,
+}
+
+/// The part of a key, which is added if necessary; `None` if the `rules` of its namespace allow none.
+#[inline]
+fn part_for<'p>(
+    host: &impl Host,
+    parts: &'p mut Vec<Part>,
+    (namespace, key): (NamespaceId, &Bytes),
+    rules: &Rules,
+) -> Option<&'p mut Part> {
+    let (place, is_local) = host.part_of(namespace, key, Some(rules.part_copies).filter(|copies| *copies > 0)?)?;
+    let at = parts.iter().position(|part| (part.place, part.first.0) == (place, namespace)).unwrap_or_else(|| {
+        parts.push(Part {
+            first: (namespace, key.clone()),
+            place,
+            keys: Vec::new(),
+            fences: Vec::new(),
+            effects: 0,
+            is_local,
+        });
+        parts.len() - 1
+    });
+    parts.get_mut(at)
 }
 
 impl Transaction {
@@ -64,38 +113,97 @@ impl Transaction {
         if self.times.is_some() || self.absent.used() > 0 || used > KEYS_MAX {
             return None;
         }
-        let (mut parts, mut bytes, mut are_local) = (Vec::<Part>::new(), 0, true);
+        let (mut parts, mut bytes) = (Vec::<Part>::new(), 0);
         let is_durable = self.rules.values().any(|rules| rules.is_durable);
         let drafts = || self.slots.iter().filter_map(|(key, slot)| Some((key, slot, slot.draft.as_ref()?)));
         // On disk, additions precede removals. A crash of all nodes then loses no moved element.
         let early = drafts().filter(|(.., draft)| !is_durable || !draft.has_shrunk());
         let late = is_durable.then(|| drafts().filter(|(.., draft)| draft.has_shrunk()));
         for (key, slot, draft) in early.chain(late.into_iter().flatten()).filter(|(.., draft)| !draft.is_blank()) {
-            let copies = Some(self.rules.get(&key.0)?.part_copies).filter(|copies| *copies > 0)?;
-            let (place, is_local) = host.part_of(key, copies)?;
             bytes += draft.size_of_changes().1 + key.1.len();
-            if bytes > BYTES_MAX {
-                return None;
+            let part =
+                part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?).filter(|_| bytes <= BYTES_MAX)?;
+            if part.keys.is_empty() {
+                part.keys.reserve(used * (bytes + 48).min(192));
             }
-            let at = parts.iter().position(|part| (part.place, part.first.0) == (place, key.0)).unwrap_or_else(|| {
-                let keys = Vec::with_capacity(if parts.is_empty() { used * (bytes + 64).min(256) } else { 256 });
-                parts.push(Part { first: key.clone(), place, keys, effects: 0 });
-                parts.len() - 1
-            });
             let is_confirmed = slot.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_confirmed);
             let read = PartKey { key: &key.1, base: draft.base(), is_confirmed, floor: draft.floor(), effect: None };
             if draft.has_effect() {
-                draft.with_effect(|effect| PartKey { effect: Some(effect), ..read }.encode(&mut parts[at].keys));
-                parts[at].effects += 1;
+                draft.with_effect(|effect| PartKey { effect: Some(effect), ..read }.encode(&mut part.keys));
+                part.effects += 1;
             } else {
-                read.encode(&mut parts[at].keys);
+                read.encode(&mut part.keys);
             }
-            are_local &= is_local;
         }
+        for OwnedFence { key, id, record } in &self.fences {
+            Fence { key: &key.1, id: *id, record }
+                .encode(&mut part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?)?.fences);
+        }
+        self.in_order(parts)
+    }
+
+    /// As `parts`, for strings that overwrite their keys.
+    fn parts_of_strings(
+        &self,
+        host: &impl Host,
+        namespace: NamespaceId,
+        strings: &[NewString<'_>],
+        now: Wall,
+    ) -> Option<Vec<Part>> {
+        let (rules, mut parts) = (self.rules.get(&namespace)?, Vec::new());
+        let bytes: usize = strings.iter().map(|(key, value, _)| key.len() + value.len() + 32).sum();
+        if strings.len() > KEYS_MAX || bytes > BYTES_MAX {
+            return None;
+        }
+        for &(key, value, ttl) in strings {
+            let is_valid =
+                (1..=KEY_BYTES_MAX).contains(&key.len()) && ttl != Ttl::Keep && rules.check_string(value).is_ok();
+            let effect = Effect::Put { value, expires_at: rules.expiry(now, ttl).ok().filter(|_| is_valid)? };
+            let part = part_for(host, &mut parts, (namespace, key), rules)?;
+            if part.keys.is_empty() {
+                part.keys.reserve(bytes.min(16 << 10));
+            }
+            PartKey { key, base: None, is_confirmed: false, floor: Hlc::default(), effect: Some(effect) }
+                .encode(&mut part.keys);
+            part.effects += 1;
+        }
+        self.in_order(parts)
+    }
+
+    /// Writes strings at one moment, without drafts. A later one of the same key wins. The transaction must have opened
+    /// a key of the namespace for `Access::Overwrite`, and no draft.
+    ///
+    /// # Errors
+    /// `Abort::Unknown`, if the outcome is unknown.
+    pub async fn overwrite<H: Host>(
+        &mut self,
+        host: &H,
+        (namespace, strings): (NamespaceId, &[NewString<'_>]),
+        now: Wall,
+        deadline: u64,
+    ) -> Result<Overwritten, Abort<H::Error>> {
+        let now = self.now(|| now);
+        let Some(parts) = self.parts_of_strings(host, namespace, strings, now) else {
+            return Ok(Overwritten::NeedsDrafts);
+        };
+        for _ in 0..CONFLICTS_MAX {
+            match self.commit_parts(host, &parts, deadline).await? {
+                ByParts::Committed(acks) => return Ok(Overwritten::Committed(acks)),
+                ByParts::Conflict(_) => {}
+                ByParts::Declined | ByParts::Fenced(_) => break,
+            }
+        }
+        Ok(Overwritten::Refused)
+    }
+
+    /// Puts the primary part last; `None` if these parts need locks.
+    fn in_order(&self, mut parts: Vec<Part>) -> Option<Vec<Part>> {
+        let is_durable = self.rules.values().any(|rules| rules.is_durable);
         // The keys of the primary part are locked for the shortest time.
         parts.sort_by_key(|part| part.effects);
         // Only the proposer can confirm the disks, and they would delay the other parts.
-        Some(parts).filter(|parts| !parts.is_empty() && (!is_durable || parts.len() == 1 && are_local))
+        Some(parts)
+            .filter(|parts| matches!(&parts[..], [Part { is_local: true, .. }]) || !is_durable && !parts.is_empty())
     }
 
     /// See the module.
@@ -110,7 +218,7 @@ impl Transaction {
         let id = numbers.borrow_mut().begin(now, deadline.max(now) + millis(LEASE_MAX));
         let prepare = |this: &Self, part: &Part, role| {
             let (is_whole, flushed) = (secondaries.is_empty(), this.rules[&part.first.0].flushed);
-            let request = PartRequest { id, role, is_whole, flushed, keys: &part.keys };
+            let request = PartRequest { id, role, is_whole, flushed, fences: &part.fences, keys: &part.keys };
             call(&part.first, &Step::Part(PartStep::Prepare(request)), deadline)
         };
         let finish = |part: &Part, commits| -> Call<H::Node> {
@@ -140,14 +248,14 @@ impl Transaction {
         let failure = match failure {
             Some(failure) => failure,
             None => match self.decide(host, primary, id, prepare(self, primary, Role::Primary)).await? {
-                ByParts::Committed(Verdict::Committed { acks: votes }) => {
+                ByParts::Committed(votes) => {
                     if secondaries.is_empty() {
                         numbers.borrow_mut().end(id);
                     } else {
                         let finishing = Rc::new(Finishing { numbers, id, missing: secondaries.len().into() });
                         host.finish(secondaries.iter().map(|part| finish(part, true)).collect(), finishing);
                     }
-                    return Ok(ByParts::Committed(Verdict::Committed { acks: votes.map(|votes| votes.min(acks)) }));
+                    return Ok(ByParts::Committed(votes.min(acks)));
                 }
                 failure => failure,
             },
@@ -171,31 +279,30 @@ impl Transaction {
         id: RequestId,
         prepare: Call<H::Node>,
     ) -> Result<ByParts, Abort<H::Error>> {
-        let committed = |acks| Ok(ByParts::Committed(Verdict::Committed { acks: Some(acks) }));
         let error = match host.send(vec![prepare]).await.pop().ok_or(Abort::Malformed)? {
-            Ok(Response { is_conflict: false, acks, .. }) => return committed(acks),
+            Ok(Response { is_conflict: false, acks, .. }) => return Ok(ByParts::Committed(acks)),
             Ok(refused) => return Ok(self.on_refused(primary, &refused)),
             Err(failed) if failed.maybe_applied => failed.error,
             Err(_) => return Ok(ByParts::Declined),
         };
-        let (deadline, is_durable) = (host.millis() + RETRY_MS, self.rules[&primary.first.0].is_durable);
-        while host.millis() < deadline {
-            let resolve = call(&primary.first, &Step::Part(PartStep::Resolve(id)), deadline);
-            match host.send(vec![resolve]).await.pop().ok_or(Abort::Malformed)? {
-                // The record proves no disk.
-                Ok(Response { is_conflict: false, .. }) if is_durable => break,
-                Ok(Response { is_conflict: false, acks, .. }) => return committed(acks),
-                Ok(refused) if PartRefusal::decode(&refused.body) == Some(PartRefusal::Forgotten) => break,
-                Ok(_) => return Ok(ByParts::Conflict(primary.first.clone())),
-                Err(_) => host.sleep_until(host.millis() + RESOLVE_BACKOFF_MS).await,
+        match Box::pin(resolve(host, &[(primary.first.clone(), id)], true, host.millis() + RETRY_MS)).await.pop() {
+            // The record proves no disk.
+            Some(Resolved::Committed { acks, .. }) if !self.rules[&primary.first.0].is_durable => {
+                Ok(ByParts::Committed(acks))
             }
+            Some(Resolved::Aborted) => Ok(ByParts::Conflict(primary.first.clone())),
+            _ => Err(Abort::Unknown(error)),
         }
-        Err(Abort::Unknown(error))
     }
 
     fn on_refused(&mut self, part: &Part, refused: &Response) -> ByParts {
-        let Some(PartRefusal::Conflict(state)) = PartRefusal::decode(&refused.body) else { return ByParts::Declined };
-        self.learn_of_node(part.first.0, &state);
-        ByParts::Conflict(part.first.clone())
+        match PartRefusal::decode(&refused.body) {
+            Some(PartRefusal::Conflict(state)) => {
+                self.learn_of_node(part.first.0, &state);
+                ByParts::Conflict(part.first.clone())
+            }
+            Some(PartRefusal::Fenced(id)) => ByParts::Fenced(id),
+            _ => ByParts::Declined,
+        }
     }
 }

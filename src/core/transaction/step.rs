@@ -5,7 +5,7 @@
 
 mod part;
 
-pub use part::{PartKey, PartRefusal, PartRequest, PartStep, part_of};
+pub use part::{Fence, PartKey, PartRecord, PartRefusal, PartRequest, PartStep, part_of};
 
 use super::effect::Effect;
 use super::remote::Try;

@@ -8,7 +8,7 @@ use crate::exec::scheduler;
 use crate::exec::simple::copy_of;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, future::join_all, stream};
-use meshwork_client::{Error, FirstAttempt, LogHolder, Mesh, Namespace, TransactionHost};
+use meshwork_client::{Error, FirstAttempt, LogHolder, Mesh, Namespace, NamespaceId, TransactionHost};
 use meshwork_core::pipeline::Convert;
 use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Call, CallError, Finishing, Host, Key, Response};
@@ -145,8 +145,8 @@ impl Host for StepHost {
         self.0.client.log_holders(key, true).pop()
     }
 
-    fn part_of(&self, key: &Key, copies: u8) -> Option<(u64, bool)> {
-        self.0.client.part_of(key, copies)
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<(u64, bool)> {
+        self.0.client.part_of(namespace, key, copies)
     }
 
     fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>> {

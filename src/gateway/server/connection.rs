@@ -440,6 +440,7 @@ impl Connection {
                             watches: Watches::default(),
                             rights,
                             server_name,
+                            fence: None,
                             is_slow: false.into(),
                             ..job
                         };

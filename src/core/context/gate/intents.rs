@@ -67,7 +67,7 @@ pub(crate) struct WriteIntent {
     pub(crate) voters: Voters,
     /// An edit has one.
     pub(crate) keys: SmallVec<KeyEffect, 1>,
-    /// See `ReplyRecord::all`. A part has one, with the id of its transaction.
+    /// See `ReplyRecord::all`. The first one of a part has the id of its transaction.
     pub(crate) records: Box<[u8]>,
     pub(crate) placed: Mono,
     /// When the next recovery begins.

@@ -14,7 +14,7 @@ use crate::coordinator::conditional::evaluation::{Answer, Change, Draft, Evaluat
 use crate::coordinator::large::{InBTree, is_being_joined, with_btree};
 use crate::coordinator::replicate::BEYOND_THE_CLOCK;
 use crate::coordinator::reply::{answer_failure, deliver};
-use crate::coordinator::request::{ConditionalOp, Refused, RequestKey, refused};
+use crate::coordinator::request::{ConditionalOp, Refused, RequestKey, Task, refused};
 use crate::coordinator::transactions::steps::merge_found;
 use crate::coordinator::write::DISK_BEHIND;
 use crate::id::KeyHash;
@@ -164,6 +164,13 @@ pub(super) fn worth(cx: &Context, subject: &RequestKey, acks: u8) -> QuorumInfo 
     QuorumInfo { acks, epoch: cx.routes.epoch(), degraded: subject.degraded, ..QuorumInfo::default() }
 }
 
+/// Whether the reply to an edit promises disks, or more copies than its votes. A reply record proves neither.
+pub(super) fn needs_copies(cx: &Context, subject: &RequestKey) -> bool {
+    cx.replica
+        .rules(subject.namespace)
+        .is_some_and(|rules| rules.ack.is_durable() || subject.write > commit_quorum(rules))
+}
+
 /// Answers a request with the reply of its earlier attempt.
 pub(super) fn repeat_reply(cx: &mut Context, origin: Origin, reply: &[u8], out: &mut dyn ShardOutbox) {
     match Decoder::start(reply).and_then(|(_, id, mut decoder)| Reply::decode(id, &mut decoder)) {
@@ -193,7 +200,7 @@ impl Coordinator {
     /// Runs the first edits of an idle turn. It begins their attempt, or answers at least one of them.
     pub(super) fn run_group(&mut self, cx: &mut Context, hash: KeyHash, basis: &Basis<'_>, out: &mut dyn ShardOutbox) {
         let mut edits = std::mem::take(&mut self.edits.turn(hash).edits);
-        let running = if self.is_settled(cx, &edits[0], out) {
+        let running = if self.is_settled(cx, &edits[0], &basis.result, out) {
             edits.pop_front().into_iter().for_each(|edit| _ = edit.release(cx));
             0
         } else {
@@ -206,11 +213,19 @@ impl Coordinator {
     }
 
     /// Answers an edit that must not run: it has run before, or its deadline has passed.
-    fn is_settled(&self, cx: &mut Context, edit: &Edit, out: &mut dyn ShardOutbox) -> bool {
-        let (origin, options) = (edit.task.origin, edit.task.subject.options);
-        let record = options.id.and_then(|id| self.edits.commit.reply_of(id));
-        record.inspect(|record| repeat_reply(cx, origin, record.reply, out)).is_some()
-            || reject_late(cx, origin, options, out)
+    fn is_settled(&mut self, cx: &mut Context, edit: &Edit, basis: &ReadResult<'_>, out: &mut dyn ShardOutbox) -> bool {
+        let (origin, subject) = (edit.task.origin, &edit.task.subject);
+        let own = subject.options.id.and_then(|id| self.edits.commit.reply_of(id)).map(|record| record.reply);
+        match own.or(edit.repeated.as_deref()) {
+            None => return reject_late(cx, origin, subject.options, out),
+            Some(reply) if !needs_copies(cx, subject) => repeat_reply(cx, origin, reply, out),
+            Some(reply) => {
+                let reply = reply.into();
+                merge_found(cx, subject, basis.found, basis.known);
+                self.reply_after_copies(cx, Task { subject: subject.clone(), ..edit.task }, reply, out);
+            }
+        }
+        true
     }
 
     /// Returns the number of edits in the attempt that it has begun.
@@ -295,7 +310,7 @@ impl Coordinator {
             if group.len > 0 && !group.admits(cx, edits, edit) {
                 break;
             }
-            if group.len > 0 && self.is_settled(cx, edit, out) {
+            if group.len > 0 && self.is_settled(cx, edit, &start, out) {
                 edits.remove(group.len).into_iter().for_each(|edit| _ = edit.release(cx));
                 continue;
             }

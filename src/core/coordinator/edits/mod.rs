@@ -72,6 +72,8 @@ struct Edit {
     aborts: u8,
     /// Its reply, if the current attempt commits.
     answer: Option<Answer>,
+    /// The reply of an earlier attempt that another voter has reported.
+    repeated: Option<Box<[u8]>>,
     /// The memory that it is charged for.
     bytes: u64,
 }
@@ -203,7 +205,7 @@ impl Coordinator {
             cx.in_use().enter(hash);
             Turn::default()
         });
-        turn.edits.push_back(Edit { task, write, aborts: 0, answer: None, bytes });
+        turn.edits.push_back(Edit { task, write, aborts: 0, answer: None, repeated: None, bytes });
         if turn.edits.len() == 1 {
             self.advance_turn(cx, hash, is_leased, out);
         }

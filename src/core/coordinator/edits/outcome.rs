@@ -3,7 +3,7 @@
 //! A committed effect is an ordinary write, with its hints, fallbacks and disks. Its copies name the attempt in place
 //! of the value. The replies wait for that write only if the intents are not enough for them.
 
-use super::group::{repeat_reply, worth};
+use super::group::{needs_copies, repeat_reply, worth};
 use super::{Edit, Phase};
 use crate::commit::{Commit, Outcome};
 use crate::context::gate::intents::WriteIntent;
@@ -42,9 +42,11 @@ impl Coordinator {
                 let turn = self.edits.turn(hash);
                 for ReplyRecord { id, reply } in ReplyRecord::all(&record) {
                     let is_it = |edit: &Edit| edit.task.subject.options.id.is_some_and(|own| own.is_same(&id));
-                    if let Some(edit) =
-                        turn.edits.iter().take(turn.running).position(is_it).and_then(|at| turn.edits.remove(at))
-                    {
+                    let Some(at) = turn.edits.iter().take(turn.running).position(is_it) else { continue };
+                    // The read after this abort brings the effect here.
+                    if needs_copies(cx, &turn.edits[at].task.subject) {
+                        turn.edits[at].repeated = Some(reply.into());
+                    } else if let Some(edit) = turn.edits.remove(at) {
                         turn.running -= 1;
                         let origin = edit.release(cx).0.origin;
                         repeat_reply(cx, origin, reply, out);

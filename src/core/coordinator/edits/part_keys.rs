@@ -12,15 +12,16 @@ use crate::coordinator::derived::ReadProof;
 use crate::coordinator::reply::CowEntry;
 use crate::coordinator::request::RequestKey;
 use crate::coordinator::transactions::steps::{evaluate_effect, plain_write, revision_of};
-use crate::id::{ActorId, KeyBytes, KeyHash};
+use crate::id::{ActorId, KeyBytes, KeyHash, PartitionId};
 use crate::replica::{NamespaceRules, Stamp};
 use crate::storage::LocalCopy;
 use crate::transaction::effect::Effect;
-use crate::transaction::step::{PartKey, PartRequest, part_of};
+use crate::transaction::step::{Fence, PartKey, PartRequest, part_of};
 use crate::value::{Hlc, OwnedEntry, Version};
 use crate::wire::commit::Role;
 use crate::wire::peer::{KeyRef, ReplicaState};
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 
 /// The most bytes of the effects in a `Prepare`. A short delta can make a long value.
 const BYTES_MAX: usize = 1 << 20;
@@ -39,7 +40,23 @@ pub(super) fn evaluate(
     if cx.replica.flushed(rules.slot).hlc != request.flushed {
         return Err(Obstacle::Conflict);
     }
-    let found = place_keys(cx, rules, subject, request)?;
+    let (place, mut found) = (place_of(cx, rules, subject.partition), SmallVec::<_, 16>::new());
+    for key in request.keys() {
+        let key = key.filter(|key| check_key(key.key).is_ok()).ok_or(Obstacle::Declined)?;
+        let hash = cx.hasher.hash(subject.namespace, key.key);
+        check_free(cx, (rules, place), request, hash)?;
+        found.push((hash, key));
+    }
+    cx.replica.prefetch(found.iter().map(|(hash, _)| *hash));
+    let fence_hash = |fence: Fence<'_>| fence.id.part_hash(cx.hasher.hash(subject.namespace, fence.key));
+    let fences = Vec::from_iter(request.fences().map(fence_hash));
+    let others = || fences.iter().copied().chain([subject.hash]);
+    if has_repeat(found.iter().map(|(hash, _)| *hash).chain(others())) {
+        keep_last_overwrites(&mut found);
+        if has_repeat(found.iter().map(|(hash, _)| *hash).chain(others())) {
+            return Err(Obstacle::Declined);
+        }
+    }
     let proof = ReadProof::new(&cx.view, rules, subject, worth(cx, subject, acks), false);
     let (mut keys, mut bytes) = (SmallVec::with_capacity(found.len()), 0);
     for (hash, part_key) in &found {
@@ -59,45 +76,58 @@ pub(super) fn evaluate(
         }
         keys.push(proposed);
     }
+    // A fence is locked like a key, so that it excludes its `Resolve`. No entry conflicts with it.
+    for hash in fences {
+        check_free(cx, (rules, place), request, hash)?;
+        let base = Version { hlc: Hlc(u64::MAX), actor: ActorId(u64::MAX) };
+        let key = KeyEffect { hash, key: KeyBytes::new(), base, effect: None };
+        keys.push(ProposedKey { key, known: base, has_read: true, patch: None });
+    }
     Ok(keys)
 }
 
-/// Decodes the keys. Checks that they have the part's owners and shards, and no lock or intent.
-fn place_keys<'a>(
-    cx: &Context,
-    rules: &NamespaceRules,
-    subject: &RequestKey,
-    request: &PartRequest<'a>,
-) -> Result<SmallVec<(KeyHash, PartKey<'a>), 16>, Obstacle> {
-    let place_of = |partition| {
-        let owners = cx.view.owners(partition, rules.n).0.iter();
-        part_of(partition, owners.map(|owner| (*owner, cx.view.members[usize::from(*owner)].shards)))
-    };
-    let (place, mut keys) = (place_of(subject.partition), SmallVec::<_, 16>::new());
-    for key in request.keys() {
-        let key = key.filter(|key| check_key(key.key).is_ok()).ok_or(Obstacle::Declined)?;
-        let hash = cx.hasher.hash(subject.namespace, key.key);
-        let partition = hash.partition(cx.config.partitions);
-        if place_of(partition) != place || cx.state_under(rules, partition) != ReplicaState::Ready {
-            return Err(Obstacle::Declined);
-        }
-        // An edit and a primary part wait for nothing. Among the others, a fixed order prevents deadlocks.
-        let may_wait = match cx.intents.covering(hash) {
-            Some(intent) if matches!(intent.role, Role::Secondary(..)) => {
-                let own = (request.id.number, request.id.sender);
-                Some(intent.transaction().is_some_and(|holder| own > (holder.number, holder.sender)))
-            }
-            Some(_) => Some(true),
-            None => cx.locks.contains(hash).then_some(false),
-        };
-        if let Some(may_wait) = may_wait {
-            return Err(if may_wait || request.is_whole { Obstacle::Busy(hash) } else { Obstacle::Conflict });
-        }
-        keys.push((hash, key));
-    }
-    let mut hashes: SmallVec<_, 32> = keys.iter().map(|(hash, _)| *hash).chain([subject.hash]).collect();
+fn has_repeat(hashes: impl Iterator<Item = KeyHash>) -> bool {
+    let mut hashes: SmallVec<_, 40> = hashes.collect();
     hashes.sort_unstable();
-    if hashes.windows(2).any(|pair| pair[0] == pair[1]) { Err(Obstacle::Declined) } else { Ok(keys) }
+    hashes.array_windows().any(|[one, next]| one == next)
+}
+
+/// Drops each overwrite of a key that a later one replaces.
+#[cold]
+fn keep_last_overwrites(keys: &mut SmallVec<(KeyHash, PartKey<'_>), 16>) {
+    let mut later = BTreeSet::new();
+    keys.reverse();
+    keys.retain(|(_, it)| it.base.is_some() || later.insert(it.key));
+    keys.reverse();
+}
+
+fn place_of(cx: &Context, rules: &NamespaceRules, partition: PartitionId) -> u64 {
+    let owners = cx.view.owners(partition, rules.n).0.iter();
+    part_of(partition, owners.map(|owner| (*owner, cx.view.members[usize::from(*owner)].shards)))
+}
+
+/// Checks that a key has the owners and shards of its part, and no lock or intent.
+fn check_free(
+    cx: &Context,
+    (rules, place): (&NamespaceRules, u64),
+    request: &PartRequest<'_>,
+    hash: KeyHash,
+) -> Result<(), Obstacle> {
+    let partition = hash.partition(cx.config.partitions);
+    if place_of(cx, rules, partition) != place || cx.state_under(rules, partition) != ReplicaState::Ready {
+        return Err(Obstacle::Declined);
+    }
+    // An edit and a primary part wait for nothing. Among the others, a fixed order prevents deadlocks.
+    let may_wait = match cx.intents.covering(hash) {
+        Some(intent) if matches!(intent.role, Role::Secondary(..)) => {
+            let own = (request.id.number, request.id.sender);
+            intent.transaction().is_some_and(|holder| own > (holder.number, holder.sender))
+        }
+        Some(_) => true,
+        None if cx.locks.contains(hash) => false,
+        None => return Ok(()),
+    };
+    Err(if may_wait || request.is_whole { Obstacle::Busy(hash) } else { Obstacle::Conflict })
 }
 
 /// A string or a tombstone that does not depend on the old value. It passes each lower version at a voter.

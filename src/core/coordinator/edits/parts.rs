@@ -5,7 +5,7 @@
 //!
 //! Invariant: a step gets `Conflict` only if no attempt of it is open or has committed.
 
-use super::group::worth;
+use super::group::{repeat_reply, worth};
 use super::routing::{Standing, reachable};
 use crate::commit::{Outcome, PartEvent, Proposal};
 use crate::context::gate::intents::WriteIntent;
@@ -26,27 +26,28 @@ use crate::limits::WRITE_TIMEOUT;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
-use crate::transaction::step::{PartRefusal, PartStep, Step};
+use crate::transaction::step::{PartRecord, PartRefusal, PartRequest, PartStep, Step};
 use crate::value::Entry;
 use crate::wire::client::{Condition, Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status};
-use crate::wire::commit::{Objection, ReplyRecord, Role};
+use crate::wire::commit::{Objection, ReplyRecord, RequestId, Role};
 use crate::wire::peer::{KeyRef, PeerMessage};
 
 /// The memory of a step that waits for its reply.
 const PART_BYTES: u64 = 512;
-/// The replies in the record of a transaction.
-const COMMITTED: &[u8] = &[1];
-const ABORTED: &[u8] = &[0];
 
 /// The event that answers a step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum Awaited {
-    /// The votes of its attempt.
-    Votes,
-    /// The same, for a `Resolve`.
-    Abort,
+    /// The votes for the `Prepare` of this transaction.
+    Votes(RequestId),
+    /// The votes for a `Resolve` with this record.
+    Record(PartRecord<'static>),
+    /// The same as `Votes`, and then `Storage`.
+    Disks(RequestId),
     /// A quorum has stored the effects, on disk if the namespace is durable.
     Storage,
+    /// The same for the effect of an edit, which has this encoded reply.
+    Copies(Box<[u8]>),
 }
 
 /// A step that waits for its reply.
@@ -66,6 +67,7 @@ pub(super) enum Obstacle {
     Busy(KeyHash),
     Conflict,
     Declined,
+    Fenced(RequestId),
 }
 
 /// A request with the default quorums, for a write or a step that this shard sends itself.
@@ -89,17 +91,26 @@ fn accept(cx: &Context, task: &Task, acks: u8, out: &mut dyn ShardOutbox) {
 }
 
 /// Answers a step with the record of its transaction.
-fn answer_from_record(cx: &Context, task: &Task, record: &[u8], out: &mut dyn ShardOutbox) {
-    match record {
-        COMMITTED => accept(cx, task, task.subject.write, out),
-        ABORTED => refuse(task.origin, &PartRefusal::Declined, out),
-        _ => refuse(task.origin, &PartRefusal::Forgotten, out),
-    }
+fn answer_from_record(cx: &Context, task: &Task, record: Option<PartRecord<'_>>, out: &mut dyn ShardOutbox) {
+    let refusal = match record {
+        Some(PartRecord::Committed(reply)) => {
+            return deliver(
+                task.origin,
+                reply_with(Status::Ok, reply, worth(cx, &task.subject, task.subject.write)),
+                out,
+            );
+        }
+        Some(PartRecord::Aborted) => PartRefusal::Declined,
+        Some(PartRecord::Unrecorded) => PartRefusal::Unrecorded,
+        None => PartRefusal::Forgotten,
+    };
+    refuse(task.origin, &refusal, out);
 }
 
 fn answer_obstacle(cx: &mut Context, task: &Task, obstacle: Obstacle, out: &mut dyn ShardOutbox) {
     let refusal = match obstacle {
         Obstacle::Declined => PartRefusal::Declined,
+        Obstacle::Fenced(id) => PartRefusal::Fenced(id),
         Obstacle::Busy(_) | Obstacle::Conflict => PartRefusal::Conflict(empty_state(cx, task.subject.namespace)),
     };
     refuse(task.origin, &refusal, out);
@@ -126,7 +137,7 @@ impl Coordinator {
         if let PartStep::Finish { commits, .. } = step {
             self.finish_part(cx, task, commits, out);
         } else if let Some(record) = self.edits.commit.reply_of(id) {
-            answer_from_record(cx, &task, record.reply, out);
+            answer_from_record(cx, &task, PartRecord::decode(record.reply), out);
         } else {
             match self.propose_part(cx, &task.subject, step, out) {
                 Ok(awaited) => self.open_part(cx, task, awaited),
@@ -134,7 +145,7 @@ impl Coordinator {
                     if let deadline_ms = cx.millis_until(task.deadline)
                         && let request = task.subject.request(Op::Transact { step: bytes })
                         && cx.wait_as_part(key, task.origin, &Request { deadline_ms, ..request }) => {}
-                Err(_) if matches!(step, PartStep::Resolve(_)) => return Err(undecided()),
+                Err(_) if matches!(step, PartStep::Resolve { .. }) => return Err(undecided()),
                 Err(obstacle) => answer_obstacle(cx, &task, obstacle, out),
             }
         }
@@ -158,18 +169,25 @@ impl Coordinator {
         }
         let rules = *cx.replica.rules(namespace).expect("a request has a known namespace");
         let voters = cx.voters(&rules, subject.partition).expect("a proposer is an owner");
-        let (role, keys, reply, awaited) = match step {
-            PartStep::Prepare(request) => {
-                let keys = super::part_keys::evaluate(cx, &rules, subject, (&request, voters.acks()))?;
-                let waits_for_disks = request.role == Role::Primary && rules.ack.is_durable();
-                (request.role, keys, COMMITTED, if waits_for_disks { Awaited::Storage } else { Awaited::Votes })
-            }
-            PartStep::Resolve(_) | PartStep::Finish { .. } => {
-                (Role::Primary, Default::default(), ABORTED, Awaited::Abort)
-            }
-        };
         let mut records = Vec::with_capacity(32);
-        ReplyRecord { id: step.id(), reply }.append_to(&mut records);
+        let (role, keys, awaited) = match step {
+            PartStep::Prepare(request @ PartRequest { id, role, .. }) => {
+                if let Some(fence) = request.fences().find(|fence| self.edits.commit.reply_of(fence.id).is_some()) {
+                    return Err(Obstacle::Fenced(fence.id));
+                }
+                let keys = super::part_keys::evaluate(cx, &rules, subject, (&request, voters.acks()))?;
+                ReplyRecord { id, reply: &PartRecord::Committed(&[]).encode() }.append_to(&mut records);
+                request.fences().for_each(|it| ReplyRecord { id: it.id, reply: it.record }.append_to(&mut records));
+                let waits_for_disks = role == Role::Primary && rules.ack.is_durable();
+                (role, keys, if waits_for_disks { Awaited::Disks(id) } else { Awaited::Votes(id) })
+            }
+            PartStep::Resolve { id, aborts } => {
+                let record = if aborts { PartRecord::Aborted } else { PartRecord::Unrecorded };
+                ReplyRecord { id, reply: &record.encode() }.append_to(&mut records);
+                (Role::Primary, Default::default(), Awaited::Record(record))
+            }
+            PartStep::Finish { .. } => unreachable!("it proposes nothing"),
+        };
         let (asked, quorum) = (reachable(cx, &voters), commit_quorum(&rules));
         let proposal = Proposal { namespace, hash, role, quorum, voters, asked, keys, records };
         if !cx.make_room_for(proposal.bytes() + PART_BYTES) {
@@ -187,11 +205,9 @@ impl Coordinator {
         self.edits.parts.insert(task.subject.hash, OpenPart { task, awaited, writes: 0 });
     }
 
-    /// Takes the step that waits for this part, if `is_answered` accepts it.
-    fn take_part(&mut self, cx: &mut Context, hash: KeyHash, is_answered: fn(Awaited) -> bool) -> Option<OpenPart> {
-        self.edits.parts.get(hash).filter(|part| is_answered(part.awaited))?;
-        cx.ledger.subtract(Account::RequestHeap, PART_BYTES);
-        self.edits.parts.remove(hash)
+    /// Takes the step that waits for this part.
+    fn take_part(&mut self, cx: &mut Context, hash: KeyHash) -> Option<OpenPart> {
+        self.edits.parts.remove(hash).inspect(|_| cx.ledger.subtract(Account::RequestHeap, PART_BYTES))
     }
 
     fn finish_part(&mut self, cx: &mut Context, task: Task, commits: bool, out: &mut dyn ShardOutbox) {
@@ -216,7 +232,7 @@ impl Coordinator {
         match event {
             PartEvent::Ended(outcome) => self.on_part_ended(cx, hash, *outcome, out),
             PartEvent::Prepared(acks) | PartEvent::Stored(acks) => {
-                self.take_part(cx, hash, |_| true).inspect(|part| accept(cx, &part.task, acks, out));
+                self.take_part(cx, hash).inspect(|part| accept(cx, &part.task, acks, out));
             }
             PartEvent::Overdue => ask_primary(cx, hash, out),
             PartEvent::Undelivered(intent) => self.write_part(cx, hash, &intent, out),
@@ -226,21 +242,29 @@ impl Coordinator {
     fn on_part_ended(&mut self, cx: &mut Context, hash: KeyHash, outcome: Outcome, out: &mut dyn ShardOutbox) {
         if let Outcome::Committed { intent, acks, .. } = outcome {
             self.edits.commit.deliver(cx, hash, intent.expect("a part has an intent"), out);
-            match self.take_part(cx, hash, |awaited| awaited != Awaited::Storage) {
-                Some(OpenPart { task, awaited: Awaited::Abort, .. }) => answer_from_record(cx, &task, ABORTED, out),
-                Some(OpenPart { task, .. }) => accept(cx, &task, acks, out),
-                None => {}
+            if let Some(part) = self.edits.parts.get_mut(hash).filter(|it| matches!(it.awaited, Awaited::Disks(_))) {
+                part.awaited = Awaited::Storage;
+            } else if let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash) {
+                match awaited {
+                    Awaited::Record(record) => answer_from_record(cx, &task, Some(record), out),
+                    _ => accept(cx, &task, acks, out),
+                }
             }
             return;
         }
-        let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash, |_| true) else { return };
+        let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash) else { return };
         match outcome {
-            Outcome::Repeated(record) => {
-                answer_from_record(cx, &task, ReplyRecord::all(&record).next().map_or(&[], |it| it.reply), out);
+            Outcome::Repeated(ref record) if let Some(ReplyRecord { id, reply }) = ReplyRecord::all(record).next() => {
+                match awaited {
+                    Awaited::Votes(own) | Awaited::Disks(own) if !own.is_same(&id) => {
+                        answer_obstacle(cx, &task, Obstacle::Fenced(id), out);
+                    }
+                    _ => answer_from_record(cx, &task, PartRecord::decode(reply), out),
+                }
             }
-            _ if awaited == Awaited::Abort => on_begun(cx, task.origin, Err(undecided()), out),
+            _ if matches!(awaited, Awaited::Record(_)) => on_begun(cx, task.origin, Err(undecided()), out),
             Outcome::Aborted(Objection::Conflict) => answer_obstacle(cx, &task, Obstacle::Conflict, out),
-            Outcome::Aborted(_) => answer_obstacle(cx, &task, Obstacle::Declined, out),
+            Outcome::Aborted(_) | Outcome::Repeated(_) => answer_obstacle(cx, &task, Obstacle::Declined, out),
             Outcome::Unknown | Outcome::Committed { .. } => {
                 answer_failure(cx, task.origin, Status::Unknown, None, true, out)
             }
@@ -249,12 +273,12 @@ impl Coordinator {
 
     /// Writes each effect of a committed part as an ordinary write.
     fn write_part(&mut self, cx: &mut Context, hash: KeyHash, intent: &WriteIntent, out: &mut dyn ShardOutbox) {
-        let waiting = self.edits.parts.get_mut(hash).filter(|part| part.awaited == Awaited::Storage);
+        let waiting = self.edits.parts.get_mut(hash).filter(|part| matches!(part.awaited, Awaited::Storage));
         // The last count is that of this function.
         let waiting = waiting.map(|part| part.writes = intent.effects().count() + 1);
         let origin = if waiting.is_some() { Origin::Turn(hash) } else { Origin::Nobody };
         for (key, effect, _) in intent.effects() {
-            let written = self.write_again(cx, origin, &key, &effect, out);
+            let written = self.write_again(cx, origin, (&key, Consistency::default()), &effect, out);
             on_begun(cx, Origin::Nobody, Ok(()), out);
             if let Err(Refused(status, text)) = written {
                 cx.mark_urgent(key.hash);
@@ -267,16 +291,41 @@ impl Coordinator {
         waiting.inspect(|()| self.on_part_written(cx, hash, &Ok(QuorumInfo::default()), out));
     }
 
+    /// Repeats the encoded reply of a committed edit, once W owners have the key's entry. This copy has the effect.
+    pub(super) fn reply_after_copies(
+        &mut self,
+        cx: &mut Context,
+        task: Task,
+        reply: Box<[u8]>,
+        out: &mut dyn ShardOutbox,
+    ) {
+        let (origin, subject) = (task.origin, task.subject.clone());
+        let hash = subject.options.id.expect("a repeated edit has an id").part_hash(subject.hash);
+        let Some(held) = replicable_entry(cx, &subject) else { return repeat_reply(cx, origin, &reply, out) };
+        if self.edits.parts.get(hash).is_some() || !cx.make_room_for(PART_BYTES) {
+            return answer_failure(cx, origin, Status::Unknown, None, true, out);
+        }
+        self.open_part(cx, Task { subject: RequestKey { hash, ..task.subject }, ..task }, Awaited::Copies(reply));
+        self.edits.parts.get_mut(hash).into_iter().for_each(|part| part.writes = 1);
+        let key = (&subject.key_ref(), subject.request(Op::Get).consistency);
+        let written = self.write_again(cx, Origin::Turn(hash), key, &held.as_entry(), out);
+        on_begun(cx, Origin::Nobody, Ok(()), out);
+        if let Err(Refused(status, text)) = written {
+            self.on_part_written(cx, hash, &Err((status, Some(text.into()))), out);
+        }
+    }
+
     /// Replicates a stored effect, or the entry that has followed it.
     fn write_again(
         &mut self,
         cx: &mut Context,
         origin: Origin,
-        key: &KeyRef<'_>,
+        (key, consistency): (&KeyRef<'_>, Consistency),
         effect: &Entry<'_>,
         out: &mut dyn ShardOutbox,
     ) -> Result<(), Refused> {
         let request = own_request(cx, key.namespace, key.key, Op::Delete { condition: Condition::Always });
+        let request = Request { consistency, ..request };
         let rules = *rules_in(cx, key.namespace)?;
         let (subject, _) = validate(cx, &rules, &Classified::new(&request, key.hash))?;
         let route = self.route_of_effect(cx, &subject, effect)?;
@@ -297,9 +346,10 @@ impl Coordinator {
         let Some(part) = self.edits.parts.get_mut(hash).filter(|part| part.writes > 0) else { return };
         part.writes -= 1;
         if (part.writes == 0 || stored.is_err())
-            && let Some(OpenPart { task, .. }) = self.take_part(cx, hash, |_| true)
+            && let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash)
         {
             match stored {
+                Ok(_) if let Awaited::Copies(reply) = awaited => repeat_reply(cx, task.origin, &reply, out),
                 Ok(_) => accept(cx, &task, task.subject.write, out),
                 Err((status, text)) => answer_failure(cx, task.origin, *status, text.as_deref(), true, out),
             }
@@ -348,7 +398,7 @@ fn ask_primary(cx: &mut Context, part: KeyHash, out: &mut dyn ShardOutbox) {
     owners.retain(|owner| cx.view.members[usize::from(*owner)].up);
     owners.sort_by_key(|owner| (Some(*owner) != me, !cx.reachable(*owner)));
     let Some(to) = owners.get(usize::from(intent.rounds.saturating_sub(1)) % owners.len().max(1)) else { return };
-    let step = Step::Part(PartStep::Resolve(id)).encode();
+    let step = Step::Part(PartStep::Resolve { id, aborts: true }).encode();
     let request = own_request(cx, *namespace, key, Op::Transact { step: &step });
     out.send(
         cx.shard_of(*to, partition),

@@ -6,7 +6,6 @@
 //! been applied.
 
 use crate::context::Context;
-use crate::context::voters::commit_quorum;
 use crate::coordinator::Coordinator;
 use crate::coordinator::admission::{on_begun, validate};
 use crate::coordinator::forward::Forwarded;
@@ -14,7 +13,7 @@ use crate::coordinator::in_flight::Operation;
 use crate::coordinator::reply::deliver;
 use crate::coordinator::request::{RequestKey, Task};
 use crate::intent::Classified;
-use crate::limits::METERED_BYTES_MIN;
+use crate::limits::BULK_BYTES_MIN;
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::retry;
@@ -30,7 +29,7 @@ const RETRIES_MAX: u8 = 4;
 impl Coordinator {
     /// Gives a request that this node forwards an id, if it may retry it. Returns the frame for the retry.
     ///
-    /// A reply record proves a commit, but no further copies or disks. A long value would cross its link twice.
+    /// A bulk value gets none, because this node would have to keep it.
     pub(in crate::coordinator) fn prepare_retry(
         &mut self,
         cx: &Context,
@@ -38,18 +37,17 @@ impl Coordinator {
         subject: &mut RequestKey,
         request: &Request<'_>,
     ) -> Option<Box<[u8]>> {
-        let rules = cx.replica.rules(subject.namespace).filter(|_| subject.commits && origin.is_local())?;
-        if rules.ack.is_durable()
-            || subject.write > commit_quorum(rules)
-            || request.op.payload_bytes() >= METERED_BYTES_MIN
-        {
+        if !subject.commits || !origin.is_local() || request.op.payload_bytes() >= BULK_BYTES_MIN {
             return None;
         }
         let id = *subject
             .options
             .id
             .get_or_insert_with(|| self.edits.numbers.begin(cx.now.mono.millis(), subject.limit.millis() + 1));
-        let (options, mut frame) = (RequestOptions { id: Some(id), ..request.options }, BytesMut::with_capacity(128));
+        let (options, mut frame) = (
+            RequestOptions { id: Some(id), ..request.options },
+            BytesMut::with_capacity(128 + request.op.payload_bytes()),
+        );
         Request { vote: None, options, ..*request }.encode(&mut frame);
         Some(Vec::from(frame).into())
     }
@@ -96,22 +94,6 @@ impl Coordinator {
             })
     }
 
-    /// As `retry_forwarded`, if another owner is live. Otherwise the first one may still answer.
-    pub(in crate::coordinator) fn retry_elsewhere(
-        &mut self,
-        cx: &mut Context,
-        id: OperationId,
-        out: &mut dyn ShardOutbox,
-    ) {
-        let Some(Operation::Forwarded(Forwarded { task, to, retry: Some(_), .. })) = self.requests.get(id) else {
-            return;
-        };
-        let owners = cx.view.owners(task.subject.partition, task.subject.copies).0;
-        if self.first_live(cx, owners, cx.routes.me(), self.is_fit(cx)).is_some_and(|first| first != *to) {
-            self.retry_forwarded(cx, id, out);
-        }
-    }
-
     /// Starts a forwarded edit again, at the best owner. Returns `false` if that is not possible.
     pub(in crate::coordinator) fn retry_forwarded(
         &mut self,
@@ -148,6 +130,10 @@ impl Coordinator {
             Request { deadline_ms: cx.millis_until(task.subject.limit), ..request.expect("this shard has encoded it") };
         request.options.id =
             request.options.id.filter(|_| retry.is_some()).map(|id| RequestId { is_retry: true, ..id });
+        // The client waits until its limit, and the id keeps an earlier attempt from running too.
+        if retry.is_some() && request.options.deadline.is_some() {
+            request.options.deadline = Some(retry::deadline(cx.wall(), task.subject.limit.since(cx.now.mono)));
+        }
         start(self, cx, retry.unwrap_or(task.origin), &Classified::new(&request, task.subject.hash));
         true
     }

@@ -9,7 +9,7 @@ use crate::features::Feature;
 use crate::id::KeyHash;
 use crate::intent::Intent;
 use crate::origin::Origin;
-use crate::owners::{is_passed_over, is_up};
+use crate::owners::is_passed_over;
 use crate::replica::NamespaceRules;
 use crate::time::Mono;
 use crate::transaction::step::Step;
@@ -106,15 +106,7 @@ impl Coordinator {
         if voters.is_quorum(PROPOSER | reachable(cx, &voters)) {
             return Standing::Connected;
         }
-        // After a pause of this process, all its peers seem to be gone.
-        let now = cx.now.mono;
-        let may_be_alive =
-            |member| cx.peers.is_resuming(now) || is_up(&cx.view, member) && !cx.peers.is_gone(member, now);
-        if voters.is_quorum(PROPOSER | voters.members(cx, may_be_alive)) {
-            Standing::Doubtful
-        } else {
-            Standing::Unable
-        }
+        if voters.is_quorum(PROPOSER | voters.may_be_alive(cx)) { Standing::Doubtful } else { Standing::Unable }
     }
 
     /// The member that proposes an edit, if that need not be the first live owner.

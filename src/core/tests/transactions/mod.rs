@@ -7,6 +7,7 @@ mod faults;
 mod forwarded_locks;
 mod large;
 mod locked_keys;
+mod parts;
 pub(crate) mod sender;
 
 use super::schedules::{A, MILLI, value};

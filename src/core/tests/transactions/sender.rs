@@ -5,14 +5,18 @@ use crate::retry::may_retry;
 use crate::testing::{self, CallResult, Rig};
 use crate::tests::schedules::MILLI;
 use crate::transaction::effect::Effect;
-use crate::transaction::step::Step;
-use crate::transaction::{Abort, Access, Call, CallError, Draft, Host, Key, Limits, Response, Transaction, Verdict};
+use crate::transaction::step::{PartStep, Step};
+use crate::transaction::{
+    Abort, Access, Call, CallError, Draft, Finishing, Host, Key, Limits, Response, Transaction, Verdict,
+};
 use crate::value::{Kind, Mutation, MutationOp, MutationResult};
 use crate::wire::client::{Op, Status, Ttl};
+use crate::wire::commit::{RequestNumbers, Role};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -38,6 +42,10 @@ struct QueueHost {
     queue: RefCell<VecDeque<Batch>>,
     results: Cell<Option<Vec<StepResult>>>,
     sent: RefCell<Vec<String>>,
+    /// The result of `part_of` for each open key; `None` if the transaction takes locks.
+    parts: Option<BTreeMap<Key, (u64, bool)>>,
+    numbers: Option<Rc<RefCell<RequestNumbers>>>,
+    finishing: RefCell<Option<Rc<Finishing>>>,
 }
 
 impl Host for QueueHost {
@@ -54,6 +62,19 @@ impl Host for QueueHost {
 
     fn own_node(&self, _: &Key) -> Option<usize> {
         Some(self.node)
+    }
+
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], _: u8) -> Option<(u64, bool)> {
+        self.parts.as_ref()?.get(&(namespace, Bytes::copy_from_slice(key))).copied()
+    }
+
+    fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>> {
+        self.numbers.clone().expect("only a sender with parts needs them")
+    }
+
+    fn finish(&self, calls: Vec<Call<usize>>, finishing: Rc<Finishing>) {
+        self.finishing.replace(Some(finishing));
+        self.send_unawaited(calls);
     }
 
     async fn send(&self, calls: Vec<Call<usize>>) -> Vec<StepResult> {
@@ -120,6 +141,11 @@ fn describe(calls: &[Call<usize>]) -> String {
         Some(Step::Write { .. }) => "write",
         Some(Step::Log { .. }) => "log",
         Some(Step::Forget(_)) => "forget",
+        Some(Step::Part(PartStep::Prepare(part))) if part.role == Role::Primary => "primary",
+        Some(Step::Part(PartStep::Prepare(_))) => "secondary",
+        Some(Step::Part(PartStep::Finish { commits: true, .. })) => "finish",
+        Some(Step::Part(PartStep::Finish { .. })) => "abort",
+        Some(Step::Part(PartStep::Resolve { .. })) => "resolve",
         None => "nothing",
     };
     let target = |call: &Call<usize>| match call.node {
@@ -149,9 +175,20 @@ impl Sender {
         Self { transaction: self.transaction.with_limits(limits), ..self }
     }
 
+    /// Lets the transaction commit by parts.
+    pub(crate) fn by_parts(mut self, rig: &mut Rig) -> Self {
+        self.host.parts = Some(BTreeMap::new());
+        self.host.numbers = Some(Rc::new(RequestNumbers::new(rig.rng.next()).into()));
+        self
+    }
+
     fn open(&mut self, rig: &mut Rig, key: &str, access: Access) -> Key {
         let QueueHost { node, namespace, .. } = self.host;
         let key = (NamespaceId::of(namespace), Bytes::copy_from_slice(key.as_bytes()));
+        if let Some(parts) = &mut self.host.parts {
+            let owners = rig.owners(&testing::Call::get(&key.1).within(namespace));
+            parts.insert(key.clone(), (owners.iter().map(|owner| 1 << owner).sum(), owners.contains(&node)));
+        }
         if let Some(step) = self.transaction.missing(&key, access) {
             let answer = rig.call(node, &testing::Call::step(&key.1, &step.encode()).within(namespace));
             assert_eq!(answer.status, Status::Ok, "{answer:?}");
@@ -266,6 +303,8 @@ impl Commit<'_> {
         let results = self.host.deliver(rig, &calls);
         if is_awaited {
             self.host.results.set(Some(results));
+        } else if let Some(finishing) = self.host.finishing.take() {
+            results.iter().flatten().for_each(|response| finishing.on_reply(response));
         }
     }
 

@@ -37,8 +37,13 @@ pub enum PartStep<'a> {
         /// The outcome of its primary part.
         commits: bool,
     },
-    /// Returns the outcome of a primary part, and aborts the transaction if it has none.
-    Resolve(RequestId),
+    /// Returns the record of a primary part or of a fence, and writes one if there is none.
+    Resolve {
+        /// The transaction, or the fence.
+        id: RequestId,
+        /// The new record is `Aborted`, and otherwise `Unrecorded`.
+        aborts: bool,
+    },
 }
 
 /// See `PartStep::Prepare`.
@@ -52,8 +57,33 @@ pub struct PartRequest<'a> {
     pub is_whole: bool,
     /// The flush timestamp under which all parts must get their versions. Otherwise a flush could cover only some.
     pub flushed: Hlc,
+    /// Encoded [`Fence`]s.
+    pub fences: &'a [u8],
     /// Encoded [`PartKey`]s.
     pub keys: &'a [u8],
+}
+
+/// The record of a request that another node has forwarded to the transaction's sender. It commits with the
+/// transaction. That node can so learn the reply, or keep the request from ever committing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fence<'a> {
+    /// The owners of this key keep the record.
+    pub key: &'a [u8],
+    /// The request.
+    pub id: RequestId,
+    /// An encoded [`PartRecord`].
+    pub record: &'a [u8],
+}
+
+/// What the owners remember of a transaction, or of a fence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartRecord<'a> {
+    /// It has committed. A fence has the reply of its request.
+    Committed(&'a [u8]),
+    /// It will never commit.
+    Aborted,
+    /// The request of a fence may commit, and no record will tell.
+    Unrecorded,
 }
 
 /// One key of a part.
@@ -73,6 +103,7 @@ pub struct PartKey<'a> {
 
 /// Why a step has not got `Ok`. It has left no intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "it lives only until it is encoded or matched")]
 pub enum PartRefusal<'a> {
     /// A key has changed, or has another intent. The state has only the node's time and rules.
     Conflict(KeyState<'a>),
@@ -80,6 +111,10 @@ pub enum PartRefusal<'a> {
     Declined,
     /// The owners have dropped the record of the transaction.
     Forgotten,
+    /// See `PartRecord::Unrecorded`.
+    Unrecorded,
+    /// The fence with this id has a record already.
+    Fenced(RequestId),
 }
 
 fn id(rest: &mut Reader<'_>) -> Option<RequestId> {
@@ -91,21 +126,22 @@ fn id(rest: &mut Reader<'_>) -> Option<RequestId> {
 impl<'a> PartStep<'a> {
     /// The transaction.
     pub fn id(&self) -> RequestId {
-        let (Self::Prepare(PartRequest { id, .. }) | Self::Finish { id, .. } | Self::Resolve(id)) = *self;
+        let (Self::Prepare(PartRequest { id, .. }) | Self::Finish { id, .. } | Self::Resolve { id, .. }) = *self;
         id
     }
 
     pub(super) fn encode<'w>(&self, out: &'w mut Writer) -> &'w mut Writer {
         match *self {
-            Self::Prepare(PartRequest { id, role, is_whole, flushed, keys }) => {
+            Self::Prepare(PartRequest { id, role, is_whole, flushed, fences, keys }) => {
                 out.u8(PREPARE).raw(&id.encode()).u8(is_whole).u64(flushed.0).u8(role != Role::Primary);
                 if let Role::Secondary(namespace, key) = role {
                     put(&mut out.u32(namespace.0).0, key);
                 }
+                put(&mut out.0, fences);
                 out.raw(keys)
             }
             Self::Finish { id, commits } => out.u8(FINISH).raw(&id.encode()).u8(commits),
-            Self::Resolve(id) => out.u8(RESOLVE).raw(&id.encode()),
+            Self::Resolve { id, aborts } => out.u8(RESOLVE).raw(&id.encode()).u8(aborts),
         }
     }
 
@@ -113,18 +149,24 @@ impl<'a> PartStep<'a> {
         let id = id(rest)?;
         Some(match tag {
             FINISH => Self::Finish { id, commits: flag(rest)? },
-            RESOLVE => Self::Resolve(id),
+            RESOLVE => Self::Resolve { id, aborts: flag(rest)? },
             _ => {
                 let (is_whole, flushed) = (flag(rest)?, Hlc(rest.u64()?));
                 let role =
                     if flag(rest)? { Role::Secondary(NamespaceId(rest.u32()?), rest.bytes()?) } else { Role::Primary };
-                Self::Prepare(PartRequest { id, role, is_whole, flushed, keys: rest.0 })
+                Self::Prepare(PartRequest { id, role, is_whole, flushed, fences: rest.bytes()?, keys: rest.0 })
             }
         })
     }
 }
 
 impl<'a> PartRequest<'a> {
+    /// Its fences, up to the first that is cut off.
+    pub fn fences(&self) -> impl Iterator<Item = Fence<'a>> + use<'a> {
+        let mut rest = Reader(self.fences);
+        std::iter::from_fn(move || Some(Fence { key: rest.bytes()?, id: id(&mut rest)?, record: rest.bytes()? }))
+    }
+
     /// Its keys. The list ends after `None`, which stands for a malformed one.
     pub fn keys(&self) -> impl Iterator<Item = Option<PartKey<'a>>> + use<'a> {
         let mut rest = Reader(self.keys);
@@ -170,22 +212,55 @@ impl<'a> PartKey<'a> {
     }
 }
 
+impl Fence<'_> {
+    /// Appends it to the fences of a part.
+    pub fn encode(&self, fences: &mut Vec<u8>) {
+        put(fences, self.key);
+        fences.extend_from_slice(&self.id.encode());
+        put(fences, self.record);
+    }
+}
+
+impl<'a> PartRecord<'a> {
+    /// Encodes it as the reply of a `ReplyRecord`.
+    pub fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Aborted => vec![0],
+            Self::Committed(reply) => [&[1], *reply].concat(),
+            Self::Unrecorded => vec![2],
+        }
+    }
+
+    /// `None`: the record was dropped.
+    pub fn decode(reply: &'a [u8]) -> Option<Self> {
+        Some(match reply.split_first()? {
+            (0, _) => Self::Aborted,
+            (1, reply) => Self::Committed(reply),
+            _ => Self::Unrecorded,
+        })
+    }
+}
+
 impl<'a> PartRefusal<'a> {
     /// Encodes it as the value of a reply.
     pub fn encode(&self) -> Vec<u8> {
         match self {
-            Self::Conflict(state) => state.encode(),
-            Self::Declined => Vec::new(),
-            Self::Forgotten => vec![0],
+            Self::Declined => vec![0],
+            Self::Forgotten => vec![1],
+            Self::Unrecorded => vec![2],
+            Self::Fenced(id) => [&[3], &id.encode()[..]].concat(),
+            Self::Conflict(state) => [vec![4], state.encode()].concat(),
         }
     }
 
     /// Decodes the value of a reply; `None` if it is truncated.
     pub fn decode(value: &'a [u8]) -> Option<Self> {
-        match value {
-            [] => Some(Self::Declined),
-            [_] => Some(Self::Forgotten),
-            state => KeyState::decode(state).map(Self::Conflict),
-        }
+        Some(match value.split_first()? {
+            (0, _) => Self::Declined,
+            (1, _) => Self::Forgotten,
+            (2, _) => Self::Unrecorded,
+            (3, rest) => Self::Fenced(RequestId::decode(rest)?.0),
+            (_, rest) => Self::Conflict(KeyState::decode(rest)?),
+        })
     }
 }

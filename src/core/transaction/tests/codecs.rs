@@ -133,6 +133,7 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         is_durable: true,
         flushed: Hlc(4),
         large_from: 5,
+        part_copies: 7,
     };
     let bare = KeyState {
         now: Wall(5),

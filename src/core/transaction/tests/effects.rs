@@ -20,6 +20,7 @@ const RULES: Rules = Rules {
     value_max: 1 << 20,
     has_merge_rules: false,
     has_sessions: false,
+    part_copies: 0,
     ttl_default: None,
     ttl_max: None,
     write_quorum: 2,

@@ -37,7 +37,8 @@ impl RequestId {
         KeyHash(first.0 & PARTITION_BITS | Rng::new(self.sender.wrapping_add(self.number)).next() & !PARTITION_BITS)
     }
 
-    pub(crate) fn encode(&self) -> [u8; Self::BYTES] {
+    /// Its bytes.
+    pub fn encode(&self) -> [u8; Self::BYTES] {
         let mut bytes = [u8::from(self.is_retry); Self::BYTES];
         bytes[..8].copy_from_slice(&self.sender.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
@@ -46,7 +47,7 @@ impl RequestId {
     }
 
     /// Reads an id from the start of `bytes`, and returns it with the rest.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+    pub fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (sender, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
         let (open_before, rest) = rest.split_first_chunk()?;

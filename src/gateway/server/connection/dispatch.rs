@@ -27,9 +27,12 @@ impl Connection {
             let same_key = if has_events { 0 } else { pipeline::same_key_prefix(group) };
             let is_grouped = same_key == 0 && group.len() > 1 && self.orders_writes();
             let writes = if is_grouped { self.write_groups.prefix(group, has_events) } else { 0 };
-            let replies = self.run_allowed(group, same_key + writes > 0).await;
-            if !replies.is_empty() {
-                return replies;
+            let has_sole_owners = || self.port.as_ref().is_some_and(|port| port.has_sole_owners(self.namespace_id));
+            if same_key + writes == 0 || has_sole_owners() {
+                let replies = self.run_allowed(group, same_key + writes > 0).await;
+                if !replies.is_empty() {
+                    return replies;
+                }
             }
             let kind = if writes > 0 { JobKind::WriteGroup } else { JobKind::SameKey };
             let replies = Box::pin(self.run_as_one(kind, &group[..same_key + writes])).await;

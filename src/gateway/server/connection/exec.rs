@@ -7,8 +7,9 @@ use crate::commands::row::{Handler, Request};
 use crate::exec::one_moment::needs_transaction;
 use crate::resp::reply::Reply;
 use crate::server::multi::Watches;
-use crate::server::transaction::{GROUP_MAX, Job, JobKind, Outcome, runs_in_job};
+use crate::server::transaction::{GROUP_MAX, Job, JobKind, Outcome, runs_in_job, strings_of};
 use bytes::Bytes;
+use meshwork_core::transaction::Overwritten;
 use std::sync::atomic::Ordering;
 
 /// The codes of the errors of a transaction that lacks memory or owners.
@@ -36,6 +37,7 @@ impl Connection {
             is_tracked,
             timeout,
             forwarded,
+            fence: None,
             is_slow,
         }
     }
@@ -66,6 +68,9 @@ impl Connection {
         let joins =
             |(command, arguments): &&Request| command.is_transaction(arguments) && command.only_deletes() == deletes;
         let requests = &requests[..requests.iter().take(GROUP_MAX).take_while(joins).count()];
+        if let Some(Ok(replies)) = self.overwrite(requests).await {
+            return replies;
+        }
         let read = self.track_reads(requests);
         let jobs = requests.iter().map(|request| self.job(JobKind::Atomic, vec![request.clone()])).collect();
         let mut replies = Vec::with_capacity(requests.len());
@@ -81,6 +86,25 @@ impl Connection {
         replies
     }
 
+    /// Commits commands that only overwrite strings, unless they need a job. The error: nothing was written.
+    async fn overwrite(&self, requests: &[Request]) -> Option<Result<Vec<Reply>, ()>> {
+        let (broker, namespace) = (&self.shared.broker, self.namespace_id);
+        if broker.tracking.has_clients() || broker.events.are_wanted() || self.rights().check(namespace, true).is_err()
+        {
+            return None;
+        }
+        let reply = match self.transactions.overwrite(namespace, &strings_of(requests)?).await {
+            Ok(Overwritten::NeedsDrafts) => return None,
+            Ok(Overwritten::Refused) => return Some(Err(())),
+            Ok(Overwritten::Committed(acks)) => {
+                self.acks.store(acks, Ordering::Relaxed);
+                Reply::OK
+            }
+            Err(unknown) => unknown,
+        };
+        Some(Ok(vec![reply; requests.len()]))
+    }
+
     /// Runs a read again as a transaction, if its keys have kept changing (`exec::one_moment`).
     pub(super) async fn read_in_transactions(&mut self, requests: &[Request], replies: &mut [Reply]) {
         for (request, reply) in requests.iter().zip(replies).filter(|(_, reply)| needs_transaction(reply)) {
@@ -93,6 +117,9 @@ impl Connection {
 
     /// Runs adjacent commands as one transaction. `None`: nothing was written, and they must run one by one.
     pub(super) async fn run_as_one(&mut self, kind: JobKind, requests: &[Request]) -> Option<Vec<Reply>> {
+        if let Some(written) = if kind == JobKind::WriteGroup { self.overwrite(requests).await } else { None } {
+            return written.ok();
+        }
         let (read, job) = (self.track_reads(requests), self.job(kind, requests.to_vec()));
         let replies = match self.run_jobs(vec![job]).await.pop() {
             Some(Outcome::Done { replies, .. }) => replies.into_iter().map(|reply| self.for_client(reply)).collect(),

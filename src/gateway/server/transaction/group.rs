@@ -4,6 +4,7 @@
 //! run again without it, in the same order.
 
 use super::commit_window::{CommitTimer, CommitWindows};
+use super::forwarding::record_outcomes;
 use super::session::{Attempt, Interrupt, Notice, Session};
 use super::{Job, JobKind, Outcome, Transactions};
 use crate::exec::drafts::{Drafts, Memory, without_effect};
@@ -182,6 +183,7 @@ impl Transactions {
                 }
             };
             *jobs = &jobs[..outcomes.len()];
+            record_outcomes(drafts.transaction(), jobs, &outcomes);
             let timed = timer.map(CommitTimer::begin);
             let committed = drafts.transaction().commit(&self.host, deadline).await;
             drop(timed);
@@ -191,7 +193,7 @@ impl Transactions {
             if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_) | Abort::Lost)) {
                 self.wake_blocked_clients(drafts);
             }
-            match committed.map_err(|abort| setback_of(abort, jobs[0].timeout))? {
+            match committed.map_err(|abort| setback_of(abort, jobs))? {
                 Verdict::Rerun => memory.restart(),
                 Verdict::Committed { acks: written } => {
                     for outcome in &mut outcomes {
@@ -267,13 +269,21 @@ impl Transactions {
     }
 }
 
-fn setback_of(abort: Abort<Error>, timeout: Duration) -> Setback {
-    let unknown = |why: String| {
-        Setback::Unknown(Reply::Error(format!("UNKNOWN the transaction may have been applied, as a whole: {why}")))
-    };
+/// The error of a transaction whose outcome is unknown.
+pub(super) fn unknown_outcome(why: &str) -> Reply {
+    Reply::Error(format!("UNKNOWN the transaction may have been applied, as a whole: {why}"))
+}
+
+fn setback_of(abort: Abort<Error>, jobs: &[&Job]) -> Setback {
+    let unknown = |why: String| Setback::Unknown(unknown_outcome(&why));
     let (text, is_of_one_key) = match abort {
         Abort::Failed(error) => return failed(error),
         Abort::Unknown(error) => return unknown(format!("{}; {}", error.message(), error.hint())),
+        Abort::Fenced(id)
+            if let Some(index) = jobs.iter().position(|job| job.fence.as_ref().is_some_and(|it| it.1.is_same(&id))) =>
+        {
+            return Setback::Leaves { index, is_returned: true };
+        }
         Abort::Lost => {
             let why = "the owners of a large collection did not confirm it; read its keys before you repeat it";
             return unknown(why.to_owned());
@@ -282,7 +292,7 @@ fn setback_of(abort: Abort<Error>, timeout: Duration) -> Setback {
             let text = format!(
                 "OVERLOADED nothing was written: other clients held or changed the keys of this transaction for {} s; \
                  retry, or spread the work over more keys",
-                timeout.as_secs_f64()
+                jobs[0].timeout.as_secs_f64()
             );
             (text, false)
         }
@@ -293,7 +303,9 @@ fn setback_of(abort: Abort<Error>, timeout: Duration) -> Setback {
             );
             (text, true)
         }
-        Abort::Malformed => ("ERR the node's answer does not fit the transaction: upgrade the nodes".to_owned(), false),
+        Abort::Malformed | Abort::Fenced(_) => {
+            ("ERR the node's answer does not fit the transaction: upgrade the nodes".to_owned(), false)
+        }
     };
     Setback::Failed { reply: Reply::Error(text), is_of_one_key }
 }

@@ -8,6 +8,7 @@
 //! - `commit_delay`: lets a busy lane wait for a larger group
 //! - `commit_window`: lets a burst of large transactions wait for the links
 //! - `group`: the attempts and the commit of one group
+//! - `overwrites`: the shorter way of plain strings
 //! - `session`: runs the commands of one job in one attempt
 //! - `script`: `EVAL`, `FCALL`, `SCRIPT`, and the commands that a script calls
 
@@ -16,8 +17,11 @@ mod commit_window;
 pub(crate) mod forwarding;
 mod group;
 mod lanes;
+mod overwrites;
 mod script;
 mod session;
+
+pub(crate) use overwrites::strings_of;
 
 use crate::Options;
 use crate::commands::connection::ConnectionCommand;
@@ -36,6 +40,7 @@ use bytes::Bytes;
 use commit_window::CommitWindows;
 use forwarding::Forwarding;
 use meshwork_client::{Mesh, Namespace, NamespaceId};
+use meshwork_core::{transaction::Key, wire::commit::RequestId};
 use session::Notice;
 use std::{
     cell::Cell,
@@ -80,6 +85,8 @@ pub(crate) struct Job {
     pub(crate) timeout: Duration,
     /// For a job of another gateway: the notices that it wants, and the most bytes of the outcome.
     pub(crate) forwarded: Option<(Reports, usize)>,
+    /// For a job of another gateway: the id under which that can learn its outcome, or keep it from committing.
+    pub(crate) fence: Option<(Key, RequestId)>,
     /// It has held up a group, and now runs alone.
     pub(crate) is_slow: Cell<bool>,
 }

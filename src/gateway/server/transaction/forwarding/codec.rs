@@ -14,7 +14,9 @@ use crate::server::transaction::{Job, JobKind, Outcome, Reports};
 use bytes::{Buf, Bytes};
 use meshwork_core::id::ActorId;
 use meshwork_core::time::Wall;
+use meshwork_core::transaction::Key;
 use meshwork_core::value::{Hlc, Version};
+use meshwork_core::wire::commit::RequestId;
 use std::time::Duration;
 
 /// The simple strings that a job's commands answer. Any other one travels as encoded bytes.
@@ -63,7 +65,8 @@ impl Writer {
     }
 
     /// A job, with the notices that its sender wants.
-    pub(super) fn job(&mut self, job: &Job, reports: Reports) -> &mut Self {
+    pub(super) fn job(&mut self, job: &Job, reports: Reports, fence: Option<&(Key, RequestId)>) -> &mut Self {
+        self.list(fence, |out, ((_, key), id)| out.bytes(key).bytes(&id.encode()));
         self.flag(job.kind == JobKind::SameKey).number(job.database as u64).flag(job.protocol == Protocol::Resp3);
         self.identity(job.rights.identity()).flag(job.is_tracked).flag(reports.writes).flag(reports.new_keys);
         self.number(u64::try_from(job.timeout.as_millis()).unwrap_or(u64::MAX));
@@ -180,6 +183,7 @@ impl Reader {
 
     /// Reads a job, and limits its outcome to `outcome_max` bytes.
     pub(super) fn job(&mut self, shared: &Shared, outcome_max: usize) -> Option<Job> {
+        let fence = self.list(|rest| Some((rest.bytes()?, RequestId::decode(&rest.bytes()?)?.0)))?.pop();
         let kind = if self.flag()? { JobKind::SameKey } else { JobKind::Atomic };
         let (database, protocol) =
             (self.database(shared)?, if self.flag()? { Protocol::Resp3 } else { Protocol::Resp2 });
@@ -204,6 +208,7 @@ impl Reader {
             is_tracked,
             timeout,
             forwarded,
+            fence: fence.map(|(key, id)| ((shared.namespace_ids[database], key), id)),
             is_slow,
         })
     }

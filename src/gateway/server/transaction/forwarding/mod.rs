@@ -7,18 +7,22 @@
 //! - `claims`: the claims that this gateway knows
 //! - `sending`: the side of the job's client
 //! - `serving`: the side of the claim's holder
+//! - `fences`: the records that tell the sender the outcome if the holder fails
 //! - `messages`, `codec`: their messages, which travel like those of pub/sub, and may get lost
 //!
 //! Invariants:
-//! - A job travels one hop, and runs at most once. Its sender runs it only if the holder has *returned* it.
+//! - A job travels one hop, and runs at most once. Its sender runs it only if the holder has *returned* it, or if
+//!   its fence is aborted.
 //! - The sender delivers the job's messages and events, so they keep their order with those of its connection.
 
 mod claims;
 pub(crate) mod codec;
+mod fences;
 mod messages;
 mod sending;
 mod serving;
 
+pub(super) use fences::record_outcomes;
 pub(crate) use serving::Arrival;
 
 use super::{Job, Transactions};
@@ -36,6 +40,9 @@ use std::time::Instant;
 
 /// A conflict on a key that no job has named claims the first key of so many jobs.
 const GUESSED_KEYS_MAX: usize = 4;
+
+/// The version of the encoding of jobs.
+const JOBS_FORMAT: u64 = 2;
 
 /// The state of forwarding that all threads of a gateway share.
 pub(crate) struct Forwarding {
@@ -60,7 +67,7 @@ impl Forwarding {
     /// `key_hasher` is that of `key_hashes`.
     pub(super) fn new(node: &Arc<dyn LocalLink>, options: &Options, key_hasher: foldhash::fast::RandomState) -> Self {
         let databases = options.databases.iter().map(|name| u64::from(NamespaceId::of(name).0));
-        let numbers = databases.chain([options.value_max as u64, u64::from(options.may_create)]);
+        let numbers = databases.chain([options.value_max as u64, u64::from(options.may_create), JOBS_FORMAT]);
         Self {
             node: node.clone(),
             process: RandomState::new().hash_one(()),

@@ -3,6 +3,7 @@
 use super::Forwarding;
 use super::claims::Holder;
 use super::codec::{Reader, Writer};
+use super::fences::Recorded;
 use super::messages::Message;
 use crate::commands::connection::{ConnectionCommand, ScriptName};
 use crate::commands::row::{Handler, KeyCommand, Request};
@@ -12,6 +13,7 @@ use crate::resp::reply::Reply;
 use crate::scripting::running::KILLABLE_AFTER;
 use crate::server::transaction::{Job, Outcome, Transactions};
 use bytes::Bytes;
+use meshwork_core::{transaction::Key, wire::commit::RequestId};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
@@ -21,14 +23,22 @@ use tokio::sync::oneshot;
 /// Larger jobs stay at their own node.
 const JOBS_BYTES_MAX: usize = 256 << 10;
 /// The sender asks for its jobs at this interval.
-const ASK_EVERY: Duration = Duration::from_millis(200);
-/// A holder that is silent for this long gets no further jobs.
-const SUSPECT_AFTER: Duration = Duration::from_millis(500);
+const ASK_EVERY: Duration = Duration::from_millis(100);
+/// A holder that is silent for this long gets no further jobs, and the sender asks the fences of those that it has.
+const SUSPECT_AFTER: Duration = Duration::from_millis(200);
 /// After this silence the outcome is unknown.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// The encoded outcomes; `None` if they are unknown.
 type Answer = Option<Bytes>;
+
+/// The jobs of one message, for the task that waits for them.
+struct Forwarded {
+    holder: Holder,
+    id: u64,
+    answer: oneshot::Receiver<Answer>,
+    fences: Vec<(Key, RequestId)>,
+}
 
 /// Jobs that wait for their outcomes.
 struct Waiting {
@@ -98,13 +108,18 @@ fn has_code(jobs: &[Job], functions: bool) -> bool {
 }
 
 impl Forwarding {
-    /// Waits for the answer to the jobs `id`.
-    async fn answer(&self, holder: Holder, id: u64, mut answer: oneshot::Receiver<Answer>) -> Answer {
+    /// Waits for the answer to jobs. `None`: the holder is down, or has been silent for `silence_max`.
+    async fn answer(
+        &self,
+        Forwarded { holder, id, answer, .. }: &mut Forwarded,
+        silence_max: Duration,
+    ) -> Option<Answer> {
+        let (holder, id) = (*holder, *id);
         // A pause of this process is no silence of the holder, so the silence is counted in intervals.
         let (mut silence, mut last_heard) = (Duration::ZERO, None);
         loop {
-            if let Ok(answer) = tokio::time::timeout(ASK_EVERY, &mut answer).await {
-                return answer.ok().flatten();
+            if let Ok(answer) = tokio::time::timeout(ASK_EVERY, &mut *answer).await {
+                return Some(answer.ok().flatten());
             }
             let mut state = self.state();
             let Some(heard) = state.sent.waiting.get(&id).map(|waiting| waiting.heard) else { continue };
@@ -118,8 +133,7 @@ impl Forwarding {
                 let status = self.node.status();
                 let is_down =
                     status.iter().flat_map(|it| &it.members).any(|it| it.node == holder.node && it.health == "down");
-                if is_down || silence >= SILENCE_MAX {
-                    state.sent.waiting.remove(&id);
+                if is_down || silence >= silence_max {
                     return None;
                 }
             }
@@ -163,22 +177,52 @@ impl Transactions {
     }
 
     /// Sends jobs to another gateway, if that has claimed one of their keys.
-    fn send(&self, jobs: &[Job], keys: &[u64], now: Instant) -> Option<(Holder, u64, oneshot::Receiver<Answer>)> {
+    fn send(&self, jobs: &[Job], keys: &[u64], now: Instant) -> Option<Forwarded> {
         let forwarding = self.shared.transactions.forwarding.as_ref()?;
         let state = &mut *forwarding.state();
         let holder = state.claims.holder(keys, now).filter(|holder| *holder != forwarding.own() && may_travel(jobs))?;
         let (mut out, reports) = (Writer(Vec::with_capacity(512)), self.reports());
-        out.number(self.host.wall().0).list(jobs, |out, job| out.job(job, reports));
+        let fences = self.open_fences(jobs);
+        out.number(self.host.wall().0)
+            .list(jobs.iter().enumerate(), |out, (at, job)| out.job(job, reports, fences.get(at)));
         let ((answer, receiver), sent) = (oneshot::channel(), &mut state.sent);
         sent.last_id += 1;
         let (id, settled) = (sent.last_id, sent.waiting.keys().next().copied().unwrap_or(sent.last_id));
         let message = Message::Jobs { process: holder.process, id, settled, jobs: out.0.into() };
         // The lock is held, so the ids leave in their order.
-        forwarding.node.publish_to(holder.node, forwarding.frame(&message)).then_some(())?;
+        if !forwarding.node.publish_to(holder.node, forwarding.frame(&message)) {
+            self.close_fences(&fences);
+            return None;
+        }
         let (rights, has_code) = (jobs[0].rights.clone(), [false, true].map(|functions| has_code(jobs, functions)));
         sent.waiting.insert(id, Waiting { holder, rights, has_code, sent: now, heard: now, answer });
         self.shared.thread_stats.forwarded_transactions.add(jobs.len() as u64);
-        Some((holder, id, receiver))
+        Some(Forwarded { holder, id, answer: receiver, fences })
+    }
+
+    /// The outcomes of `count` jobs that were sent: from their holder, or else from their fences.
+    async fn outcomes_of(&self, sent: &mut Forwarded, count: usize) -> Recorded {
+        let forwarding = self.shared.transactions.forwarding.as_ref().expect("it has sent them");
+        let decode = |answer: Option<Answer>| -> Option<Recorded> {
+            let bytes = answer.flatten()?;
+            let outcomes = if bytes.is_empty() {
+                Some(Vec::new())
+            } else {
+                Reader(bytes).list(|rest| rest.outcome(&self.shared).map(Some))
+            };
+            outcomes.filter(|all| all.len() <= count)
+        };
+        let (mut recorded, mut answer) = (Vec::from_iter((0..count).map(|_| None)), None);
+        if !sent.fences.is_empty() {
+            answer = forwarding.answer(sent, SUSPECT_AFTER).await;
+            if !matches!(answer, Some(Some(_))) {
+                recorded = Box::pin(self.resolve_fences(&sent.fences)).await;
+            }
+        }
+        if answer.is_none() && recorded.iter().any(Option::is_none) {
+            answer = forwarding.answer(sent, SILENCE_MAX).await;
+        }
+        decode(answer).unwrap_or(recorded)
     }
 
     /// Waits for the outcomes of jobs that were sent, delivers their notices, and runs the returned jobs here.
@@ -187,18 +231,15 @@ impl Transactions {
         mut jobs: Vec<Job>,
         keys: Vec<u64>,
         sent: Instant,
-        (holder, id, answer): (Holder, u64, oneshot::Receiver<Answer>),
+        mut forwarded: Forwarded,
     ) -> Vec<Outcome> {
         let forwarding = self.shared.transactions.forwarding.as_ref().expect("it has sent them");
-        let decode = |bytes: Bytes| match bytes.is_empty() {
-            true => Some(Vec::new()),
-            false => Reader(bytes).list(|rest| rest.outcome(&self.shared)).filter(|all| all.len() <= jobs.len()),
-        };
-        let Some(mut outcomes) = forwarding.answer(holder, id, answer).await.and_then(decode) else {
-            let text = "the transaction may have been applied, as a whole: the node that ran it did not answer; read \
-                        its keys before you repeat it";
-            return unknown(jobs.len(), text);
-        };
+        let recorded = self.outcomes_of(&mut forwarded, jobs.len()).await;
+        forwarding.state().sent.waiting.remove(&forwarded.id);
+        self.close_fences(&forwarded.fences);
+        let text = "the transaction may have been applied, as a whole: the node that ran it did not answer; read its keys \
+                    before you repeat it";
+        let mut outcomes = Vec::from_iter(recorded.into_iter().flat_map(|it| it.or_else(|| unknown(1, text).pop())));
         for (outcome, job) in outcomes.iter_mut().zip(&jobs) {
             if let Outcome::Done { notices, acks, .. } = outcome {
                 if acks.is_some() && !self.shared.blocked.is_empty() {
