@@ -188,12 +188,11 @@ impl Host for SimHost {
         Some(self.0.borrow().view.me)
     }
 
-    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<(u64, bool)> {
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64> {
         let view = &self.0.borrow().view;
         let partition = KeyHasher::new(CLUSTER).hash(namespace, key).partition(view.ring.as_ref()?.partitions());
         let owners = view.owners(partition, copies).0.iter().map(|owner| (*owner, &view.members[usize::from(*owner)]));
-        let is_local = owners.clone().any(|(_, member)| member.node == view.me);
-        Some((step::part_of(partition, owners.map(|(owner, member)| (owner, member.shards))), is_local))
+        Some(step::part_of(partition, owners.map(|(owner, member)| (owner, member.shards))))
     }
 
     fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>> {

@@ -77,7 +77,7 @@ impl TransactionHost {
         };
         check_key(&key).map_err(failed)?;
         // This step validates a transaction that only reads, so it is a read as in `Namespace::with_read_quorum`.
-        let needs_quorum = matches!(Step::decode(&step), Some(Step::Read { .. }));
+        let needs_quorum = matches!(Step::decode(&step), Some(Step::Read { .. } | Step::Persist));
         let mut call = Call::new(&self.0, namespace, key, Payload::Step(step));
         call.needs_quorum = needs_quorum;
         // A late call still has to report its first attempt.
@@ -96,7 +96,7 @@ impl TransactionHost {
     }
 
     /// See `Host::part_of`.
-    pub fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<(u64, bool)> {
+    pub fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64> {
         Some(self.0.table.load().as_ref().as_ref()?.part_of(namespace, key, copies))
     }
 

@@ -105,7 +105,7 @@ impl<'a> LentPayload<'a> {
         let is_wanted = match self {
             Self::Step(bytes) => matches!(
                 Step::decode(bytes),
-                Some(Step::Peek { .. } | Step::Read { .. } | Step::Apply { .. } | Step::Part(_))
+                Some(Step::Peek { .. } | Step::Read { .. } | Step::Persist | Step::Apply { .. } | Step::Part(_))
             ),
             _ => self.is_guarded(),
         };

@@ -160,11 +160,10 @@ impl RoutingTable {
     }
 
     /// See `Host::part_of`.
-    pub(crate) fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> (u64, bool) {
+    pub(crate) fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> u64 {
         let partition = self.hasher.hash(namespace, key).partition(self.ring.partitions());
         let owners = self.ring.owners(partition).iter().take(copies.into());
-        let is_local = owners.clone().any(|owner| Some(*owner) == self.here);
-        (step::part_of(partition, owners.map(|owner| (*owner, self.members[usize::from(*owner)].shards))), is_local)
+        step::part_of(partition, owners.map(|owner| (*owner, self.members[usize::from(*owner)].shards)))
     }
 
     /// How many owners each partition has.

@@ -171,7 +171,8 @@ impl Coordinator {
         let may_abandon = is_embedded
             && matches!(
                 classified.intent,
-                Intent::Query(_) | Intent::Step(_, Some(Step::Part(_) | Step::Peek { .. } | Step::Read { .. }))
+                Intent::Query(_)
+                    | Intent::Step(_, Some(Step::Part(_) | Step::Peek { .. } | Step::Read { .. } | Step::Persist))
             );
         let task = Task { origin, subject, deadline };
         let forwarded = Forwarded {

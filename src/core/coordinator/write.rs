@@ -89,7 +89,7 @@ impl<'a> NewWrite<'a> {
     }
 
     /// The write of an entry that an attempt has committed.
-    pub(super) fn committed(entry: &Entry<'a>, patch: Option<&'a [u8]>) -> Self {
+    pub(in crate::coordinator) fn committed(entry: &Entry<'a>, patch: Option<&'a [u8]>) -> Self {
         let value = if let Body::Value(value) = entry.body { Some(value) } else { None };
         let plain = Self::plain(value, entry.expires_at.map_or(Expiry::Never, Expiry::At));
         Self { stamp: Stamp::Reserved(entry.version), patch, is_committed: true, ..plain }

@@ -184,7 +184,11 @@ impl Transaction {
         } else if self.gives_way && !is_optimistic && !survey.has_locks {
             return Err(Abort::Timeout);
         }
-        if !self.fences.is_empty() {
+        if let Some(first) = self.fences.first() {
+            // Locks would leave no record. The request returns to its node, which takes them itself.
+            if !is_optimistic && !has_stale_draft {
+                return Err(Abort::Fenced(first.id));
+            }
             Box::pin(self.give_up_fences(host, deadline)).await?;
         }
         if is_short && survey.used == 1 {

@@ -58,9 +58,8 @@ pub trait Host {
     /// The node in the sender's process.
     fn own_node(&self, key: &Key) -> Option<Self::Node>;
 
-    /// The result of `step::part_of` for the first `copies` owners of a key, and whether the sender's node is one of
-    /// them. `None` without a layout.
-    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<(u64, bool)>;
+    /// The result of `step::part_of` for the first `copies` owners of a key; `None` without a layout.
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64>;
 
     /// The ids of this sender's commits by parts.
     fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>>;

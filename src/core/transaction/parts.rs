@@ -9,7 +9,7 @@
 use super::commit::{Abort, CONFLICTS_MAX};
 use super::drafts::{Key, Transaction};
 use super::effect::Effect;
-use super::fences::{OwnedFence, Resolved, resolve};
+use super::fences::{OwnedFence, Resolved, persist, resolve};
 use super::host::{Call, Host, Response, call};
 use super::step::{Fence, PartKey, PartRefusal, PartRequest, PartStep, Rules, Step};
 use super::{LEASE_MAX, RETRY_MS, millis};
@@ -21,6 +21,7 @@ use crate::wire::Ttl;
 use crate::wire::commit::{RequestId, RequestNumbers, Role};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
 use std::rc::Rc;
 
 /// An attempt with more keys or bytes takes locks. An owner handles a part without a break.
@@ -80,8 +81,43 @@ pub(super) struct Part {
     keys: Vec<u8>,
     fences: Vec<u8>,
     effects: usize,
-    /// The sender's node is an owner.
-    is_local: bool,
+    /// The effects that remove elements or keys, if the transaction is durable.
+    removals: usize,
+}
+
+impl Part {
+    /// On disk, additions precede removals. A crash of all nodes then loses no moved element. So the parts are stored
+    /// in this order: 0 has no removals, 1 has both, and 2 has no additions.
+    fn rank(&self) -> u8 {
+        u8::from(self.removals > 0) + u8::from(self.removals > 0 && self.removals == self.effects)
+    }
+
+    fn written_keys(&self) -> impl Iterator<Item = Key> {
+        let written = PartKey::all(&self.keys).flatten().filter(|it| it.effect.is_some());
+        written.map(|it| (self.first.0, Bytes::copy_from_slice(it.key)))
+    }
+
+    fn finish<N>(&self, id: RequestId, commits: bool, now: u64) -> Call<N> {
+        call(&self.first, &Step::Part(PartStep::Finish { id, commits }), now + RETRY_MS)
+    }
+}
+
+/// Puts the primary part last; `None` if no order of these parts stores all additions first.
+fn in_order(mut parts: Vec<Part>) -> Option<Vec<Part>> {
+    // The keys of the primary part are locked for the shortest time.
+    parts.sort_by_key(|part| (Reverse(part.rank()), part.effects));
+    Some(parts).filter(|parts| !parts.is_empty() && parts.iter().filter(|part| part.rank() == 1).count() <= 1)
+}
+
+/// Ends the secondary parts of a committed transaction, and waits until the disks have them.
+async fn finish_on_disks<H: Host>(host: &H, secondaries: &[Part], id: RequestId) -> Result<(), Abort<H::Error>> {
+    for parts in secondaries.chunk_by(|one, next| one.rank() == next.rank()).rev() {
+        let results = host.send(parts.iter().map(|part| part.finish(id, true, host.millis())).collect()).await;
+        // An owner without the intent no longer knows the keys of the part.
+        let unsure = parts.iter().zip(results).filter(|(_, result)| !result.as_ref().is_ok_and(|it| !it.is_conflict));
+        persist(host, unsure.flat_map(|(part, _)| part.written_keys())).await.map_err(Abort::Unknown)?;
+    }
+    Ok(())
 }
 
 /// The part of a key, which is added if necessary; `None` if the `rules` of its namespace allow none.
@@ -92,7 +128,7 @@ fn part_for<'p>(
     (namespace, key): (NamespaceId, &Bytes),
     rules: &Rules,
 ) -> Option<&'p mut Part> {
-    let (place, is_local) = host.part_of(namespace, key, Some(rules.part_copies).filter(|copies| *copies > 0)?)?;
+    let place = host.part_of(namespace, key, Some(rules.part_copies).filter(|copies| *copies > 0)?)?;
     let at = parts.iter().position(|part| (part.place, part.first.0) == (place, namespace)).unwrap_or_else(|| {
         parts.push(Part {
             first: (namespace, key.clone()),
@@ -100,7 +136,7 @@ fn part_for<'p>(
             keys: Vec::new(),
             fences: Vec::new(),
             effects: 0,
-            is_local,
+            removals: 0,
         });
         parts.len() - 1
     });
@@ -114,11 +150,11 @@ impl Transaction {
             return None;
         }
         let (mut parts, mut bytes) = (Vec::<Part>::new(), 0);
-        let is_durable = self.rules.values().any(|rules| rules.is_durable);
+        // The commands of a pipeline move nothing between their keys.
+        let has_order = self.is_durable() && !self.gives_way;
         let drafts = || self.slots.iter().filter_map(|(key, slot)| Some((key, slot, slot.draft.as_ref()?)));
-        // On disk, additions precede removals. A crash of all nodes then loses no moved element.
-        let early = drafts().filter(|(.., draft)| !is_durable || !draft.has_shrunk());
-        let late = is_durable.then(|| drafts().filter(|(.., draft)| draft.has_shrunk()));
+        let early = drafts().filter(|(.., draft)| !has_order || !draft.has_shrunk());
+        let late = has_order.then(|| drafts().filter(|(.., draft)| draft.has_shrunk()));
         for (key, slot, draft) in early.chain(late.into_iter().flatten()).filter(|(.., draft)| !draft.is_blank()) {
             bytes += draft.size_of_changes().1 + key.1.len();
             let part =
@@ -131,15 +167,25 @@ impl Transaction {
             if draft.has_effect() {
                 draft.with_effect(|effect| PartKey { effect: Some(effect), ..read }.encode(&mut part.keys));
                 part.effects += 1;
+                part.removals += usize::from(has_order && draft.has_shrunk());
             } else {
                 read.encode(&mut part.keys);
             }
         }
-        for OwnedFence { key, id, record } in &self.fences {
-            Fence { key: &key.1, id: *id, record }
-                .encode(&mut part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?)?.fences);
+        // A record proves no disk, so its reader must persist the keys.
+        let is_recorded = self.is_durable() && !self.fences.is_empty();
+        let written = Vec::from_iter(parts.iter().filter(|_| is_recorded).flat_map(Part::written_keys));
+        for fence @ OwnedFence { key, id, .. } in &self.fences {
+            let part = part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?)?;
+            let record = fence.record(&written);
+            bytes += record.len();
+            Fence { key: &key.1, id: *id, record: &record }.encode(&mut part.fences);
         }
-        self.in_order(parts)
+        in_order(parts).filter(|_| bytes <= BYTES_MAX)
+    }
+
+    fn is_durable(&self) -> bool {
+        self.rules.values().any(|rules| rules.is_durable)
     }
 
     /// As `parts`, for strings that overwrite their keys.
@@ -167,7 +213,7 @@ impl Transaction {
                 .encode(&mut part.keys);
             part.effects += 1;
         }
-        self.in_order(parts)
+        in_order(parts)
     }
 
     /// Writes strings at one moment, without drafts. A later one of the same key wins. The transaction must have opened
@@ -196,16 +242,6 @@ impl Transaction {
         Ok(Overwritten::Refused)
     }
 
-    /// Puts the primary part last; `None` if these parts need locks.
-    fn in_order(&self, mut parts: Vec<Part>) -> Option<Vec<Part>> {
-        let is_durable = self.rules.values().any(|rules| rules.is_durable);
-        // The keys of the primary part are locked for the shortest time.
-        parts.sort_by_key(|part| part.effects);
-        // Only the proposer can confirm the disks, and they would delay the other parts.
-        Some(parts)
-            .filter(|parts| matches!(&parts[..], [Part { is_local: true, .. }]) || !is_durable && !parts.is_empty())
-    }
-
     /// See the module.
     pub(super) async fn commit_parts<H: Host>(
         &mut self,
@@ -221,9 +257,7 @@ impl Transaction {
             let request = PartRequest { id, role, is_whole, flushed, fences: &part.fences, keys: &part.keys };
             call(&part.first, &Step::Part(PartStep::Prepare(request)), deadline)
         };
-        let finish = |part: &Part, commits| -> Call<H::Node> {
-            call(&part.first, &Step::Part(PartStep::Finish { id, commits }), host.millis() + RETRY_MS)
-        };
+        let finish = |part: &Part, commits| part.finish(id, commits, host.millis());
 
         let (mut failure, mut prepared, mut unsure, mut acks) = (None, Vec::new(), Vec::new(), u8::MAX);
         if !secondaries.is_empty() {
@@ -250,6 +284,9 @@ impl Transaction {
             None => match self.decide(host, primary, id, prepare(self, primary, Role::Primary)).await? {
                 ByParts::Committed(votes) => {
                     if secondaries.is_empty() {
+                        numbers.borrow_mut().end(id);
+                    } else if self.is_durable() {
+                        Box::pin(finish_on_disks(host, secondaries, id)).await?;
                         numbers.borrow_mut().end(id);
                     } else {
                         let finishing = Rc::new(Finishing { numbers, id, missing: secondaries.len().into() });
@@ -286,8 +323,11 @@ impl Transaction {
             Err(_) => return Ok(ByParts::Declined),
         };
         match Box::pin(resolve(host, &[(primary.first.clone(), id)], true, host.millis() + RETRY_MS)).await.pop() {
-            // The record proves no disk.
-            Some(Resolved::Committed { acks, .. }) if !self.rules[&primary.first.0].is_durable => {
+            Some(Resolved::Committed { acks, .. }) => {
+                // The record proves no disk.
+                if self.is_durable() {
+                    Box::pin(persist(host, primary.written_keys())).await.map_err(Abort::Unknown)?;
+                }
                 Ok(ByParts::Committed(acks))
             }
             Some(Resolved::Aborted) => Ok(ByParts::Conflict(primary.first.clone())),

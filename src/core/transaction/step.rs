@@ -27,6 +27,7 @@ const LOG: u8 = 8;
 const FORGET: u8 = 9;
 const TRY: u8 = 10;
 const TIMED_APPLY: u8 = 11;
+const PERSIST: u8 = 15;
 
 /// The state of a key that a transaction depends on. Expiry changes it too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -115,6 +116,8 @@ pub enum Step<'a> {
         /// See [`ScriptTimes`].
         times: Option<ScriptTimes>,
     },
+    /// As `Read`, and then writes the entry to W owners. In a durable namespace, `Ok` means that their disks have it.
+    Persist,
     /// Writes the effect of a transaction on one key, without a lock. The status is `Conflict` if the key has changed.
     Apply {
         /// The state that the effect depends on.
@@ -164,12 +167,12 @@ pub enum Step<'a> {
 /// Whether an encoded step may change an entry.
 #[inline]
 pub fn writes(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(APPLY | TIMED_APPLY | OVERWRITE | WRITE | PREPARE)))
+    matches!(step.first(), Some(&(APPLY | TIMED_APPLY | OVERWRITE | WRITE | PREPARE | PERSIST)))
 }
 
 /// Whether an encoded step goes to the key's deciding owner.
 pub fn is_decided(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(READ | APPLY | TIMED_APPLY | LOCK | UNLOCK | WRITE | TRY)))
+    matches!(step.first(), Some(&(READ | PERSIST | APPLY | TIMED_APPLY | LOCK | UNLOCK | WRITE | TRY)))
 }
 
 /// Whether an encoded step may be sent again although an earlier attempt may have run.
@@ -328,6 +331,7 @@ impl<'a> Step<'a> {
         match *self {
             Self::Peek { wants_value } => out.u8(PEEK).u8(wants_value),
             Self::Read { known, times } => out.u8(READ).revision(Some(known)).times(times),
+            Self::Persist => out.u8(PERSIST),
             Self::Apply { base, floor, times, effect } => {
                 let tag = if base.is_none() && effect.delta().is_none() { OVERWRITE } else { APPLY };
                 let tag = if times.is_some() { TIMED_APPLY } else { tag };
@@ -357,6 +361,7 @@ impl<'a> Step<'a> {
         Some(match rest.u8()? {
             PEEK => Self::Peek { wants_value: flag(rest)? },
             READ => Self::Read { known: revision(rest)??, times: times(rest)? },
+            PERSIST => Self::Persist,
             tag @ (APPLY | TIMED_APPLY | OVERWRITE) => {
                 let (base, floor) = (revision(rest)?, Hlc(rest.u64()?));
                 let times = if tag == TIMED_APPLY { Some(times(rest)??) } else { None };

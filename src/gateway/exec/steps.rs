@@ -145,7 +145,7 @@ impl Host for StepHost {
         self.0.client.log_holders(key, true).pop()
     }
 
-    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<(u64, bool)> {
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64> {
         self.0.client.part_of(namespace, key, copies)
     }
 

@@ -432,8 +432,8 @@ pub(crate) const SETTINGS: &[Setting] = &[
         Some("\"writes\""),
         "",
         "\"writes\": other clients see the writes of a pipeline in their order, and adjacent reads run concurrently. \
-         \"runs\": adjacent writes of one kind may show in any order, which suits bulk loads. \"complete\": each command \
-         waits for the one before it, which costs a round trip between nodes.",
+         \"runs\": adjacent writes of one kind may show in any order, which suits bulk loads. \"complete\": each read \
+         also waits for the one before it, which can cost a round trip between nodes.",
     ),
     setting(
         "resp.databases",

@@ -145,8 +145,8 @@ fn a_read_waits_for_the_lock_before_it(cluster: &Cluster) {
 }
 
 /// Writes pages, each with its number as the newest one after it. A reader must find the newest page.
-fn assert_pointer_follows(cluster: &Cluster, write_page: &str) {
-    let (mut writer, mut reader, page) = (cluster.connect(0), cluster.connect(1), "p".repeat(70_000));
+fn assert_pointer_follows(cluster: &Cluster, write_page: &str, bytes: usize) {
+    let (mut writer, mut reader, page) = (cluster.connect(0), cluster.connect(1), "p".repeat(bytes));
     let write = move || {
         let is_written = |number: &i64| {
             let (page, pointer) = (format!("{write_page} page{number} {page}"), format!("SET newest {number}"));
@@ -173,19 +173,23 @@ fn a_command_waits_for_an_earlier_one_of_another_kind() {
         plan,
         &[a_read_waits_for_the_lock_before_it, |cluster| {
             make_strict(cluster);
-            assert_pointer_follows(cluster, "MSET");
+            assert_pointer_follows(cluster, "MSET", 70_000);
         }],
     );
 }
 
 #[test]
-fn with_the_complete_order_a_set_waits_for_a_set() {
-    let plan = || Plan { nodes: 4, sets: vec!["resp.pipeline_order=complete"], ..Plan::default() };
+fn a_set_shows_no_earlier_than_the_set_before_it() {
+    let plan = || Plan { nodes: 4, ..Plan::default() };
     checks::run(
         plan,
         &[|cluster| {
             make_strict(cluster);
-            assert_pointer_follows(cluster, "SET");
+            // The longest page is too long for a write group.
+            for bytes in [10, 70_000, 140_000] {
+                cluster.connect(0).expect(&[("FLUSHDB", "+OK")]);
+                assert_pointer_follows(cluster, "SET", bytes);
+            }
         }],
     );
 }

@@ -294,7 +294,9 @@ impl Context {
             Intent::Read | Intent::Query(_) | Intent::Vote { .. } => Class::Plain,
             Intent::Replace(..) | Intent::Mutate { .. } => Class::Edit,
             Intent::Step(_, Some(Step::Lock(request))) => Class::Lock(request.id),
-            Intent::Step(_, Some(Step::Read { .. } | Step::Apply { .. } | Step::Write { .. })) => Class::Edit,
+            Intent::Step(_, Some(Step::Read { .. } | Step::Persist | Step::Apply { .. } | Step::Write { .. })) => {
+                Class::Edit
+            }
             Intent::Step(..) | Intent::Write { .. } | Intent::Inspect | Intent::List { .. } => {
                 return LockPassage::Passes;
             }

@@ -61,7 +61,9 @@ fn conduct(intent: &Intent<'_>, holder: TransactionId) -> Conduct {
             Some(Step::Lock(_)) => Conduct::Dies,
             Some(Step::Write { id, .. }) if id == holder => Conduct::Passes,
             Some(ref step) if step.is_plain_write() => Conduct::Waits(Class::Plain),
-            Some(Step::Read { .. } | Step::Apply { .. } | Step::Write { .. }) => Conduct::Waits(Class::Edit),
+            Some(Step::Read { .. } | Step::Persist | Step::Apply { .. } | Step::Write { .. }) => {
+                Conduct::Waits(Class::Edit)
+            }
             // It looks at the locks of all its keys itself.
             Some(Step::Part(_)) => Conduct::Passes,
             Some(Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_)) | None => {

@@ -1,10 +1,11 @@
 //! Runs the steps of transactions at an owner (transaction/README.md).
 //!
-//! `Read`, `Apply` and `Lock` are conditional operations: the deciding owner reads a quorum, and then decides here. The
+//! `Read`, `Persist`, `Apply` and `Lock` are conditional operations: the deciding owner reads a quorum, and decides. The
 //! read of a `Lock` also locks the copies that it asks. A `Write` needs no read at an owner that holds its lock and its
 //! base. `context::gate` has made each step wait for the locks of other transactions.
 
 use super::batch_log::LOG_BYTES;
+use super::effects::replicable_entry;
 use crate::clock::OFFSETS;
 use crate::context::gate::locks::LOCK_BYTES;
 use crate::context::routes::Route;
@@ -187,7 +188,7 @@ impl Coordinator {
                 check_memory(cx, &task.subject, &request)?;
                 Some((request.id, Duration::from_millis(u64::from(request.lease_ms)).min(LEASE_MAX)))
             }
-            Step::Read { .. } | Step::Apply { .. } => None,
+            Step::Read { .. } | Step::Persist | Step::Apply { .. } => None,
             Step::Log { .. } | Step::Forget(_) => unreachable!("`answer_step_here` has answered it"),
         };
         let conditional = ConditionalWrite::new(ConditionalOp::Step { step: bytes.into(), lock }, Condition::Always);
@@ -259,6 +260,12 @@ impl Coordinator {
                 let state = with_entry(state, current, Some(known)).encode();
                 self.reply_after_holders(cx, task, current, reply_with(Status::Ok, &state, quorum_info), out);
             }
+            Step::Persist => match replicable_entry(cx, subject) {
+                Some(held) if !cx.replica.is_void(subject.namespace, held.version) => {
+                    self.write_decided(cx, task, Ok(NewWrite::committed(&held.as_entry(), None)), out);
+                }
+                _ => deliver(origin, Reply { worth: quorum_info, ..Reply::status(0, Status::Ok) }, out),
+            },
             Step::Apply { .. } => {
                 let result = ReadResult { found: current, known, ..result };
                 let evaluation = self.evaluate_apply(cx, subject, (bytes, conditional.careful), result);

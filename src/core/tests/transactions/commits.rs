@@ -12,7 +12,7 @@ use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, Pai
 use crate::wire::client::{Status, Ttl};
 use crate::wire::peer::PeerMessage;
 
-fn insert(member: &str) -> MutationOp<'_> {
+pub(super) fn insert(member: &str) -> MutationOp<'_> {
     MutationOp::Put { pairs: Pairs::one(member.as_bytes(), b""), only: PutCondition::default() }
 }
 

@@ -1,16 +1,20 @@
 //! Commits by parts, on five nodes. Either all effects are written once, or none is, whichever node fails.
 
+use super::commits::insert;
 use super::sender::{Sender, assert_committed};
 use super::{SETTLED, locks_and_logs, read, rig};
 use crate::id::NamespaceId;
+use crate::namespace::{Ack, Namespace};
 use crate::testing::{Call, Fate, Rig, RigConfig};
-use crate::tests::requests::mutations::add;
+use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, MILLI, assert_written};
 use crate::transaction::step::{PartRefusal, PartStep, Step};
-use crate::transaction::{Abort, Verdict};
+use crate::transaction::{Abort, Resolved, Verdict};
+use crate::value::{Kind, MutationOp};
 use crate::wire::client::Status;
 use crate::wire::commit::{CommitMessage, RequestId};
 use crate::wire::peer::PeerMessage;
+use bytes::Bytes;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -175,7 +179,7 @@ fn a_fence_holds_the_reply_or_prevents_the_commit() {
         } else {
             assert_committed(sender.commit(&mut rig));
             let answer = rig.call(B, &Call::step("a", &resolve));
-            assert_eq!((answer.status, answer.value), (Status::Ok, Some(b"reply".to_vec())));
+            assert_eq!((answer.status, answer.value), (Status::Ok, Some(b"\0\0\0\0reply".to_vec())));
         }
     }
 }
@@ -190,4 +194,56 @@ fn a_transaction_that_takes_locks_gives_up_its_fences_first() {
     assert_committed(sender.commit(&mut rig));
     let answer = rig.call(B, &Call::step("a", &Step::Part(PartStep::Resolve { id, aborts: true }).encode()));
     assert_eq!(PartRefusal::decode(&answer.value.unwrap()), Some(PartRefusal::Unrecorded));
+}
+
+/// Five nodes with disks, and two sets with other owners. The first has the members 1 and 2.
+fn five_with_disks() -> (Rig, [String; 2]) {
+    let namespaces = vec![Namespace { ack: Ack::Log, ..Namespace::new("kept") }];
+    let mut rig = Rig::new(RigConfig { nodes: 5, disks: 5, namespaces, ..RigConfig::default() });
+    rig.run_for(SETTLED);
+    let owners = |key: &str| rig.owners(&Call::get(key).within("kept")).into_iter().map(|it| 1 << it).sum::<u32>();
+    let other = (0..).map(|number| format!("b{number}")).find(|key| owners(key) != owners("a")).unwrap();
+    for member in ["1", "2"] {
+        assert_written(&rig.call(A, &include("a", member).within("kept").w(3)));
+    }
+    (rig, ["a".to_owned(), other])
+}
+
+fn move_member(rig: &mut Rig, [from, to]: &[String; 2]) -> Sender {
+    let mut sender = Sender::within(rig, A, "kept").by_parts(rig);
+    sender.mutate(rig, from, Kind::Set, MutationOp::Remove(vec![b"1"]));
+    sender.mutate(rig, to, Kind::Set, insert("1"));
+    sender
+}
+
+#[test]
+fn a_durable_transaction_stores_its_additions_first_and_waits_for_all_parts() {
+    let (mut rig, keys) = five_with_disks();
+    let mut sender = move_member(&mut rig, &keys);
+    assert_committed(sender.commit(&mut rig));
+    assert_eq!(sender.take_sent(), ["secondary a".to_owned(), format!("primary {}", keys[1]), "finish a".to_owned()]);
+}
+
+#[test]
+fn a_durable_part_that_has_ended_without_its_sender_is_persisted_by_its_keys() {
+    let (mut rig, keys) = five_with_disks();
+    let mut sender = move_member(&mut rig, &keys);
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "finish");
+    rig.run_for(MILLI * 450);
+    assert_committed(commit.finish(&mut rig));
+    assert_eq!(sender.take_sent()[2..], ["finish a", "persist a"]);
+    assert_eq!(members(&rig.call(B, &Call::get("a").within("kept"))), ["2".to_owned()].into());
+}
+
+#[test]
+fn the_reader_of_a_durable_fence_persists_the_keys_of_its_transaction() {
+    let id = RequestId { sender: 9, number: 1, open_before: 0, is_retry: false };
+    let ((mut rig, keys), key) = (five_with_disks(), (NamespaceId::of("kept"), Bytes::from("a")));
+    let mut sender = move_member(&mut rig, &keys);
+    sender.transaction.set_fences([(key.clone(), id, Some(b"reply".to_vec()))].into_iter());
+    assert_committed(sender.commit(&mut rig));
+    let reader = Sender::within(&mut rig, B, "kept");
+    assert_eq!(reader.resolve(&mut rig, key, id), Resolved::Committed { reply: "reply".into(), acks: 2 });
+    assert_eq!(reader.take_sent(), ["resolve a".to_owned(), format!("persist a {}", keys[1])]);
 }

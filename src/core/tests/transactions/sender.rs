@@ -7,11 +7,12 @@ use crate::tests::schedules::MILLI;
 use crate::transaction::effect::Effect;
 use crate::transaction::step::{PartStep, Step};
 use crate::transaction::{
-    Abort, Access, Call, CallError, Draft, Finishing, Host, Key, Limits, Response, Transaction, Verdict,
+    Abort, Access, Call, CallError, Draft, Finishing, Host, Key, Limits, Resolved, Response, Transaction, Verdict,
+    resolve,
 };
 use crate::value::{Kind, Mutation, MutationOp, MutationResult};
 use crate::wire::client::{Op, Status, Ttl};
-use crate::wire::commit::{RequestNumbers, Role};
+use crate::wire::commit::{RequestId, RequestNumbers, Role};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -43,7 +44,7 @@ struct QueueHost {
     results: Cell<Option<Vec<StepResult>>>,
     sent: RefCell<Vec<String>>,
     /// The result of `part_of` for each open key; `None` if the transaction takes locks.
-    parts: Option<BTreeMap<Key, (u64, bool)>>,
+    parts: Option<BTreeMap<Key, u64>>,
     numbers: Option<Rc<RefCell<RequestNumbers>>>,
     finishing: RefCell<Option<Rc<Finishing>>>,
 }
@@ -64,7 +65,7 @@ impl Host for QueueHost {
         Some(self.node)
     }
 
-    fn part_of(&self, namespace: NamespaceId, key: &[u8], _: u8) -> Option<(u64, bool)> {
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], _: u8) -> Option<u64> {
         self.parts.as_ref()?.get(&(namespace, Bytes::copy_from_slice(key))).copied()
     }
 
@@ -133,6 +134,7 @@ fn describe(calls: &[Call<usize>]) -> String {
     let name = match calls.first().and_then(|call| Step::decode(&call.step)) {
         Some(Step::Peek { .. }) => "peek",
         Some(Step::Read { .. }) => "read",
+        Some(Step::Persist) => "persist",
         Some(Step::Try(_)) => "try",
         Some(Step::Apply { .. }) => "apply",
         Some(Step::Lock(_)) => "lock",
@@ -187,7 +189,7 @@ impl Sender {
         let key = (NamespaceId::of(namespace), Bytes::copy_from_slice(key.as_bytes()));
         if let Some(parts) = &mut self.host.parts {
             let owners = rig.owners(&testing::Call::get(&key.1).within(namespace));
-            parts.insert(key.clone(), (owners.iter().map(|owner| 1 << owner).sum(), owners.contains(&node)));
+            parts.insert(key.clone(), owners.iter().map(|owner| 1 << owner).sum());
         }
         if let Some(step) = self.transaction.missing(&key, access) {
             let answer = rig.call(node, &testing::Call::step(&key.1, &step.encode()).within(namespace));
@@ -257,6 +259,17 @@ impl Sender {
 
     pub(crate) fn commit(&mut self, rig: &mut Rig) -> Outcome {
         self.begin_commit(rig).finish(rig)
+    }
+
+    /// Reads the record of a fence, and aborts its request if there is none.
+    pub(crate) fn resolve(&self, rig: &mut Rig, key: Key, id: RequestId) -> Resolved {
+        let (ids, deadline, record) = ([(key, id)], rig.now().millis() + TIMEOUT_MS, Cell::new(None));
+        let future = Box::pin(async {
+            record.set(resolve(&self.host, &ids, true, deadline).await.pop());
+            Ok(Verdict::Rerun)
+        });
+        let _ = Commit { host: &self.host, future, outcome: None }.finish(rig);
+        record.take().unwrap()
     }
 
     /// Releases the locks, as after an error of the program.

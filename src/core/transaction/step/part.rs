@@ -78,7 +78,7 @@ pub struct Fence<'a> {
 /// What the owners remember of a transaction, or of a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartRecord<'a> {
-    /// It has committed. A fence has the reply of its request.
+    /// It has committed. A fence has the keys that may not be on disk yet, and the reply of its request.
     Committed(&'a [u8]),
     /// It will never commit.
     Aborted,
@@ -169,16 +169,21 @@ impl<'a> PartRequest<'a> {
 
     /// Its keys. The list ends after `None`, which stands for a malformed one.
     pub fn keys(&self) -> impl Iterator<Item = Option<PartKey<'a>>> + use<'a> {
-        let mut rest = Reader(self.keys);
-        std::iter::from_fn(move || {
-            let key = (!rest.0.is_empty()).then(|| PartKey::decode(&mut rest))?;
-            rest.0 = if key.is_some() { rest.0 } else { &[] };
-            Some(key)
-        })
+        PartKey::all(self.keys)
     }
 }
 
 impl<'a> PartKey<'a> {
+    /// See `PartRequest::keys`.
+    pub(in crate::transaction) fn all(keys: &'a [u8]) -> impl Iterator<Item = Option<Self>> {
+        let mut rest = Reader(keys);
+        std::iter::from_fn(move || {
+            let key = (!rest.0.is_empty()).then(|| Self::decode(&mut rest))?;
+            rest.0 = if key.is_some() { rest.0 } else { &[] };
+            Some(key)
+        })
+    }
+
     /// Whether its effect deletes the key; `None` without an effect.
     pub fn deletes(&self) -> Option<bool> {
         self.effect.map(|effect| effect == Effect::Delete)
