@@ -60,12 +60,32 @@ impl Replies {
                 cx.ledger.add(Account::Replies, BYTES_EACH + reply.len() as u64);
             }
             cx.ledger.subtract(Account::Replies, sender.end_below(id.ended_below()));
-            while cx.ledger.of(Account::Replies) > cx.config.memory / SHARE
-                && let Some(&oldest) = sender.replies.keys().next()
-            {
-                cx.ledger.subtract(Account::Replies, sender.end_below(oldest.saturating_add(1)));
+        }
+        let (used, share) = (cx.ledger.of(Account::Replies), cx.config.memory / SHARE);
+        if used > share {
+            // The search is slow, so it frees enough for many further records.
+            cx.ledger.subtract(Account::Replies, self.drop_oldest(used - share / 4 * 3));
+        }
+    }
+
+    /// Frees `wanted` bytes if it can, and returns how many. A secondary part may still ask for a recent record. So
+    /// long replies go first, and then the older half of the sender that has the most records.
+    #[cold]
+    fn drop_oldest(&mut self, wanted: u64) -> u64 {
+        let mut freed = 0;
+        for reply in self.0.values_mut().flat_map(|sender| sender.replies.values_mut()) {
+            if freed < wanted && reply.len() as u64 > BYTES_EACH {
+                freed += std::mem::take(reply).len() as u64;
             }
         }
+        while freed < wanted
+            && let Some(sender) = self.0.values_mut().max_by_key(|sender| sender.replies.len())
+            && let Some(&middle) = sender.replies.keys().nth(sender.replies.len().saturating_sub(1) / 2)
+            && middle < u64::MAX
+        {
+            freed += sender.end_below(middle + 1);
+        }
+        freed
     }
 
     /// Forgets the senders for which no retry and no secondary part can ask any more.
@@ -74,5 +94,26 @@ impl Replies {
         for (_, mut sender) in self.0.extract_if(.., |_, it| it.used_at + 2 * GIVE_UP_AFTER <= now) {
             cx.ledger.subtract(Account::Replies, BYTES_EACH + sender.end_below(u64::MAX));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_keeps_the_short_and_recent_records_of_each_sender() {
+        let sender = |count, bytes| {
+            let replies = (1..=count).map(|number| (number, vec![1; bytes].into())).collect();
+            SenderRecords { replies, ..SenderRecords::default() }
+        };
+        let mut replies = Replies([(1, sender(2, 1)), (2, sender(100, 1)), (3, sender(1, 1_000))].into());
+        let kept = |replies: &Replies, sender, number| {
+            replies.find(RequestId { sender, number, open_before: 0, is_retry: false }).unwrap().reply.len()
+        };
+        assert_eq!(replies.drop_oldest(1), 1_000);
+        assert_eq!([kept(&replies, 3, 1), kept(&replies, 2, 1)], [0, 1]);
+        assert_eq!(replies.drop_oldest(1), 50 * (BYTES_EACH + 1));
+        assert_eq!([kept(&replies, 1, 1), kept(&replies, 2, 50), kept(&replies, 2, 51)], [1, 0, 1]);
     }
 }
