@@ -98,6 +98,8 @@ impl QueueHost {
         let ask = |rig: &mut Rig, call: &Call<usize>| {
             let node = call.node.unwrap_or(self.node);
             let request = testing::Call::step(&call.key.1, &call.step).within(self.namespace);
+            // As the gateway, which lets its node leave a silent owner early.
+            let request = if self.parts.is_some() { request.embedded() } else { request };
             rig.is_running(node).then(|| rig.ask(node, &request))
         };
         let tickets: Vec<_> = calls.iter().map(|call| ask(rig, call)).collect();
