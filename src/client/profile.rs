@@ -106,7 +106,7 @@ impl Profile {
         self
     }
 
-    /// Sends edits through the embedded node, which repeats them exactly once if an owner fails. The Redis port uses it.
+    /// Sends edits through the embedded node, which retries them safely if an owner fails. The Redis port uses it.
     #[doc(hidden)]
     #[must_use]
     pub fn relay_edits(mut self) -> Self {

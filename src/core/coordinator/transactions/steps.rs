@@ -1,7 +1,7 @@
 //! Runs the steps of transactions at an owner (transaction/README.md).
 //!
-//! `Read`, `Persist`, `Apply` and `Lock` are conditional operations: the deciding owner reads a quorum, and decides. The
-//! read of a `Lock` also locks the copies that it asks. A `Write` needs no read at an owner that holds its lock and its
+//! `Read`, `Persist`, `Apply` and `Lock` are conditional operations: the deciding owner reads a quorum first. The read
+//! of a `Lock` also locks the copies that it asks. A `Write` needs no read at an owner that holds its lock and its
 //! base. `context::gate` has made each step wait for the locks of other transactions.
 
 use super::batch_log::LOG_BYTES;

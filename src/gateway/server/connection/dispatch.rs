@@ -25,11 +25,13 @@ impl Connection {
             // Events depend on whether a key still exists after each command.
             let has_events = self.shared.broker.events.are_wanted();
             let same_key = if has_events { 0 } else { pipeline::same_key_prefix(group) };
-            let is_grouped = same_key == 0 && group.len() > 1 && self.orders_writes();
-            let writes = if is_grouped { self.write_groups.prefix(group, has_events) } else { 0 };
             let has_sole_owners = || self.port.as_ref().is_some_and(|port| port.has_sole_owners(self.namespace_id));
-            if same_key + writes == 0 || has_sole_owners() {
-                let replies = self.run_allowed(group, same_key + writes > 0).await;
+            // Without copies, a group would save no round trip.
+            let is_grouped = same_key == 0 && group.len() > 1 && self.orders_writes() && !has_sole_owners();
+            let is_sequential = same_key > 0 && has_sole_owners();
+            let writes = if is_grouped { self.write_groups.prefix(group, has_events) } else { 0 };
+            if same_key + writes == 0 || is_sequential {
+                let replies = self.run_allowed(group, is_sequential).await;
                 if !replies.is_empty() {
                     return replies;
                 }
