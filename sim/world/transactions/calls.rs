@@ -147,6 +147,10 @@ impl Cluster<'_> {
 
     pub(super) fn send_attempt(&mut self, id: u64) {
         let Some(open) = self.transactions.calls.get(&id) else { return };
+        if open.call.is_relayed {
+            let open = self.transactions.calls.remove(&id).expect("it was just found");
+            return self.submit_to_port(id, open);
+        }
         let (sender, call, node, embedded) =
             (open.sender, open.call.clone(), self.route(id, open), self.takes_port(open));
         let timeout_ms = call.deadline.saturating_sub(self.now_of(sender).mono.millis()).min(TIMEOUT_MS);

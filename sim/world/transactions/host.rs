@@ -63,6 +63,8 @@ pub(super) struct Call {
     pub(super) deadline: u64,
     /// See `Mailbox::takes_port`.
     pub(super) takes_port: bool,
+    /// See `Mailbox::relays_edits`.
+    pub(super) is_relayed: bool,
     /// See `Mailbox::needs_quorum`.
     pub(super) needs_quorum: bool,
     /// Takes its reply, also after its task has ended.
@@ -77,6 +79,7 @@ impl From<transaction::Call<NodeId>> for Call {
             node,
             deadline,
             takes_port: false,
+            is_relayed: false,
             needs_quorum: false,
             finishing: None,
         }
@@ -103,6 +106,8 @@ pub(super) struct Mailbox {
     pub(super) sleeps: Option<u64>,
     /// The first attempt of each call goes to the sender's node at once, as those of the Redis port do.
     pub(super) takes_port: bool,
+    /// Each attempt of an edit goes through the sender's node, as with the client profile of the Redis port.
+    pub(super) relays_edits: bool,
     /// A sloppy reply counts as a failure, as it does for the read commands of the Redis port.
     pub(super) needs_quorum: bool,
     /// The program's record. It is complete before each commit, because the sender may die there.
@@ -118,7 +123,10 @@ impl SimHost {
         let mailbox = &mut *self.0.borrow_mut();
         mailbox.calls += 1;
         let takes_port = mailbox.takes_port && call.node.is_none();
-        mailbox.outgoing.push((mailbox.calls, Call { takes_port, needs_quorum: mailbox.needs_quorum, ..call }));
+        let is_relayed = mailbox.relays_edits && call.node.is_none() && call.payload.op().is_edit();
+        mailbox
+            .outgoing
+            .push((mailbox.calls, Call { takes_port, is_relayed, needs_quorum: mailbox.needs_quorum, ..call }));
         mailbox.calls
     }
 
@@ -143,6 +151,7 @@ impl SimHost {
             node: None,
             deadline,
             takes_port: false,
+            is_relayed: false,
             needs_quorum: false,
             finishing: None,
         };

@@ -166,6 +166,7 @@ impl Cluster<'_> {
             calls: 0,
             sleeps: None,
             takes_port: false,
+            relays_edits: false,
             needs_quorum: false,
             operation,
         })));

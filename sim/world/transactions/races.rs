@@ -132,6 +132,7 @@ impl Cluster<'_> {
         let (host, id) = self.new_host(sender, Class::Transaction);
         let port_share = config.races.as_ref().map_or(0, |races| races.port_share);
         let key = (race as u64 + 1) << 32 | u64::from(machine);
+        host.0.borrow_mut().relays_edits = true;
         host.0.borrow_mut().takes_port = Stream::new(seed, Purpose::Races, key).chance(port_share);
 
         self.transactions.operations += 1;

@@ -98,20 +98,18 @@ impl Context {
         if let Some(version) =
             self.replica.may_have_forgotten(slot, key, (entry.version, entry.is_lasting()), watermark)
         {
-            return Replicated::Superseded { version, hold_until: None };
+            return Replicated::superseded(version, None);
         }
         let reserve = if matches!(source, Source::Effect | Source::Commit(_)) { Reserve::Use } else { Reserve::Half };
         let Some(put) = self.merge_entry(slot, key, entry, reserve) else {
             // The held copy has a later mutation than this string or tombstone. With a new version it needs no join.
             let held = self.replica.held(slot, key).filter(|_| Kind::of_value(entry.value()).is_none());
-            return held.map_or(Replicated::Refused(Refusal::Pulling), |held| Replicated::Superseded {
-                version: held.version,
-                hold_until: None,
-            });
+            return held
+                .map_or(Replicated::Refused(Refusal::Pulling), |held| Replicated::superseded(held.version, None));
         };
         match put {
             Put::Applied { .. } => Replicated::Applied,
-            Put::Superseded { version, hold_until } => Replicated::Superseded { version, hold_until },
+            Put::Superseded { version, hold_until } => Replicated::superseded(version, hold_until),
             // The rejection is no vote. But older entries must no longer be served, and this one must not be sent again
             // in every round.
             Put::TooLarge if self.replica.evict_on_arrival(slot, key.hash, entry) => {

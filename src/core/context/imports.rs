@@ -20,7 +20,7 @@ impl Context {
         (form, entry): (ImportForm, &Entry<'_>),
         sent_at: Hlc,
     ) -> Replicated {
-        let unchanged = Replicated::Superseded { version: entry.version, hold_until: None };
+        let unchanged = Replicated::superseded(entry.version, None);
         if self.replica.is_void(key.namespace, entry.version) {
             return unchanged;
         }

@@ -17,6 +17,8 @@ struct OpenWrite {
     neighbours: [Option<u16>; 2],
     /// Its version, while a caller waits for its votes; otherwise `Version::ZERO`, which no entry has.
     awaited: Version,
+    /// The version that it has replaced, if it is a plain write.
+    replaced: Option<Version>,
     kept: Option<Box<OwnedEntry>>,
 }
 
@@ -53,6 +55,7 @@ impl OpenWrites {
             hash: KeyHash(0),
             neighbours: [None; 2],
             awaited: Version::ZERO,
+            replaced: None,
             kept: None,
         });
     }
@@ -61,11 +64,34 @@ impl OpenWrites {
     #[inline]
     pub(crate) fn open(&mut self, index: u16, hash: KeyHash, awaited: Option<Version>, kept: Option<Box<OwnedEntry>>) {
         let next = self.heads[list_of(hash)].replace(index);
-        self.writes[usize::from(index)] =
-            OpenWrite { hash, neighbours: [None, next], awaited: awaited.unwrap_or(Version::ZERO), kept };
+        self.writes[usize::from(index)] = OpenWrite {
+            hash,
+            neighbours: [None, next],
+            awaited: awaited.unwrap_or(Version::ZERO),
+            replaced: None,
+            kept,
+        };
         if let Some(next) = next {
             self.writes[usize::from(next)].neighbours[0] = Some(index);
         }
+    }
+
+    /// Notes the version that a plain write has replaced.
+    #[inline]
+    pub(crate) fn note_replaced(&mut self, index: u16, replaced: Option<Version>) {
+        self.writes[usize::from(index)].replaced = replaced;
+    }
+
+    /// Whether all versions of a key above `older`, up to `held`, are plain writes whose callers still wait.
+    #[cold]
+    pub(crate) fn are_unanswered(&self, hash: KeyHash, older: Version, held: Version) -> bool {
+        let writes = self.of(hash).map(|index| &self.writes[usize::from(index)]);
+        // The newest write comes first, so one pass follows the chain.
+        let lowest = writes.fold(held, |version, write| match write.replaced {
+            Some(replaced) if write.awaited == version && version > older => replaced,
+            _ => version,
+        });
+        lowest < older && older < held
     }
 
     /// Removes a write, and returns the bytes of its kept copy.
@@ -141,6 +167,23 @@ mod tests {
             assert_eq!(writes.of(KeyHash(1)).collect::<Vec<_>>(), left);
         }
         assert!(!writes.may_have(KeyHash(1)));
+    }
+
+    #[test]
+    fn a_chain_of_unanswered_writes_ends_at_the_first_that_is_answered() {
+        let version = |hlc| Version { hlc: Hlc(hlc), ..Version::ZERO };
+        let mut writes = OpenWrites::new();
+        writes.grow(2);
+        for (index, replaced, own) in [(0, 10, 20), (1, 20, 30)] {
+            writes.open(index, KeyHash(1), Some(version(own)), None);
+            writes.note_replaced(index, Some(version(replaced)));
+        }
+        let check =
+            |writes: &OpenWrites| [5, 15, 25].map(|it| writes.are_unanswered(KeyHash(1), version(it), version(30)));
+        assert_eq!(check(&writes), [false, true, true]);
+        assert!(!writes.are_unanswered(KeyHash(1), version(25), version(40)));
+        writes.on_answered(0);
+        assert_eq!(check(&writes), [false, false, true]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ use std::time::Duration;
 const SLOT_BITS: u32 = 16;
 const _: () = assert!(IN_FLIGHT_PER_SHARD <= 1 << SLOT_BITS);
 /// The accounted memory of a slot. It is a constant, so that the limits do not follow the compiler's layout.
-const SLOT_BYTES: usize = 746;
+const SLOT_BYTES: usize = 770;
 const _: () = assert!(size_of::<Slot>() + size_of::<u16>() + OpenWrites::BYTES_EACH <= SLOT_BYTES);
 /// The minimum capacity, however small the memory limit is.
 const FEWEST: usize = 8;

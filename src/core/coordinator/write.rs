@@ -158,6 +158,7 @@ impl Coordinator {
         // The other effects of a transaction may be written already, so this one must not be refused.
         let reserve = if matches!(stamp, Stamp::Reserved(_)) { Reserve::Use } else { Reserve::Keep };
         let own = store_own(cx, route, subject, &entry, reserve, out)?;
+        let replaced = (matches!(stamp, Stamp::Newest) && !subject.conditional).then_some(stamped.replaced);
         let (pin, patch) = (own.pin, patch.filter(|_| !stamped.is_joined));
         let is_ready = own.answer == WriteResponse::Applied(ReplicaState::Ready);
         let sends_decision = is_edit && is_ready && is_completed_by_forwarder(cx, route, &task);
@@ -170,6 +171,7 @@ impl Coordinator {
             let (id, Operation::SmallWrite(write)) = self.requests.park(cx, Operation::SmallWrite(write), None) else {
                 unreachable!()
             };
+            cx.open_writes.note_replaced(id.index(), replaced);
             write.begin(cx, id, (&entry, patch), out);
             return Ok(());
         }
@@ -190,6 +192,7 @@ impl Coordinator {
         let (id, Operation::Write(write)) = self.requests.park(cx, Operation::Write(write), kept) else {
             unreachable!()
         };
+        cx.open_writes.note_replaced(id.index(), replaced);
         write.await_disk(cx, id, own.ticket);
         write.send_copies(cx, id, (&entry, patch), out);
         let next = write.advance(cx, id, out);
@@ -405,7 +408,10 @@ impl Write {
                 WriteResponse::Lost
             }
             Replicated::Applied => WriteResponse::Applied(*state),
-            Replicated::Superseded { version, hold_until } => {
+            Replicated::Superseded { version, hold_until, is_concurrent } => {
+                if *is_concurrent && !self.task.subject.conditional {
+                    votes.on_concurrent(at, *state);
+                }
                 votes.report(*version, *hold_until);
                 WriteResponse::Superseded(*state)
             }

@@ -7,6 +7,7 @@
 //! - No write gets a new version while an owner is pending, until the soft timeout. The newer version may be of a write
 //!   that has read this one at that owner, and a new version would undo it. If `Superseded` itself is that late, this
 //!   node is the slow one, and waits until the timeout.
+//! - No write gets a new version if the votes of a majority prove that no acknowledged write is newer (`may_lose`).
 //! - Strict: only `Applied` of Ready owners counts. Sloppy: SloppyOnly owners count too. The votes of Syncing owners
 //!   and fallbacks are *provisional*. They count only when no eligible owner is pending, because that owner might
 //!   answer `Superseded`. If Syncing owners never counted, two restarts would stop sloppy writes although W nodes are
@@ -91,6 +92,8 @@ pub(crate) struct WriteQuorum {
     soft_timed_out: bool,
     /// An owner has superseded the first version after the soft timeout.
     is_overtaken: bool,
+    /// The eligible owners that have superseded this version only with writes that are not acknowledged.
+    concurrent: u8,
     /// The number of targets at the last soft timeout. Those among them that are still pending are silent.
     silent: u8,
     /// A newer write has replaced this one at the coordinator, and is sent in its place.
@@ -122,6 +125,7 @@ impl WriteQuorum {
             restamps_left: crate::limits::RESTAMPS_MAX,
             soft_timed_out: false,
             is_overtaken: false,
+            concurrent: 0,
             silent: 0,
             lost: false,
             gone: false,
@@ -194,6 +198,26 @@ impl WriteQuorum {
                 && self.restamps_left == crate::limits::RESTAMPS_MAX;
         }
         open
+    }
+
+    /// The member at `position` is about to be recorded as `Superseded`, by writes that are not acknowledged.
+    pub(crate) fn on_concurrent(&mut self, position: usize, state: ReplicaState) {
+        let is_open = self.targets.answer(position) == WriteResponse::Pending;
+        self.concurrent += u8::from(is_open && state == ReplicaState::Ready && self.targets.is_reader(position));
+    }
+
+    /// Whether the write loses to the newer ones, in place of a new version. It has so many `votes`.
+    ///
+    /// A majority has no acknowledged write above it, so the newer ones are concurrent. They may have read it, and a
+    /// new version would undo them. If all owners have answered, the order of the links rules that out.
+    fn may_lose(&self, votes: u8) -> bool {
+        let owners = &self.targets.answers()[..self.targets.owners()];
+        let has_answered = |it: &WriteResponse| matches!(it, WriteResponse::Applied(_) | WriteResponse::Superseded(_));
+        self.concurrent > 0
+            && self.need_in_other == 0
+            && votes + self.concurrent >= self.need
+            && usize::from(votes + self.concurrent + self.need) > owners.len()
+            && !owners.iter().all(has_answered)
     }
 
     /// The member at `position` votes after a pull. It does not count as silent, and only a waiting caller waits for
@@ -296,6 +320,7 @@ impl WriteQuorum {
     pub(crate) fn restamp(&mut self) {
         assert!(self.restamps_left > 0, "a verdict of Restamp is only given while stamps are left");
         (self.restamps_left, self.locked, self.is_overtaken) = (self.restamps_left - 1, 0, false);
+        self.concurrent = 0;
         for position in 0..self.targets.len() {
             match self.targets.answer(position) {
                 WriteResponse::Pending
@@ -449,7 +474,7 @@ impl WriteQuorum {
                 return Verdict::Wait;
             }
             let newer = newer_here || newer_in_other;
-            if newer && self.restamps_left > 0 {
+            if newer && self.restamps_left > 0 && !self.may_lose(votes) {
                 return Verdict::Restamp;
             }
             if enough_in_other {

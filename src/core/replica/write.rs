@@ -64,6 +64,8 @@ pub(crate) struct Stamped<'a> {
     value: Option<Cow<'a, [u8]>>,
     /// It was merged with mutations that only the local copy had.
     pub(crate) is_joined: bool,
+    /// The newest version that the local copy held, or may have forgotten.
+    pub(crate) replaced: Version,
 }
 
 impl Stamped<'_> {
@@ -151,7 +153,7 @@ impl Replica {
         let expires_at = value.as_ref().filter(|_| !is_mutation).map_or(expires_at, |it| entry_expiry(it, expires_at));
         let replaced = hold.or_else(|| self.stub(slot, key).map(|(entry, _)| entry));
         let hold_until = replaced.filter(|_| value.is_some()).and_then(|old| old.hold_for_successor(expires_at));
-        Some(Stamped { version, expires_at, hold_until, value, is_joined })
+        Some(Stamped { version, expires_at, hold_until, value, is_joined, replaced: known })
     }
 
     /// Chooses a mutation's version, above all known versions of its key. `found` is the newest version that the quorum

@@ -432,3 +432,23 @@ fn a_write_whose_owners_have_no_place_any_more_is_not_certainly_refused() {
     assert!(matches!(answer.status, Status::Unavailable { .. }), "{answer:?}");
     assert!(answer.maybe_applied, "A holds it, and B and C may");
 }
+
+#[test]
+fn while_an_owner_is_down_a_late_write_does_not_undo_one_that_has_read_it() {
+    let mut rig = Rig::new(RigConfig::default());
+    assert_written(&rig.call(A, &put("old").w(3)));
+    rig.kill(C);
+    rig.all_believe_down(C, true);
+    rig.set_fate(|from, to, _| if (from, to) == (A, B) { Fate::Hold } else { Fate::Deliver });
+    let late = rig.ask(A, &put("late"));
+    rig.run_for(MILLI * 5);
+    assert_eq!(value(&rig.call(A, &Call::get("k").r(1))), Some("late"));
+    let next = rig.ask(B, &put("next"));
+    rig.run_for(MILLI * 5);
+    rig.clear_fate();
+    rig.release();
+    assert_written(&rig.wait(next));
+    let late = rig.wait(late);
+    assert_eq!((late.status, late.worth.superseded), (Status::Ok, true));
+    assert_eq!(value(&rig.call(A, &get())), Some("next"));
+}

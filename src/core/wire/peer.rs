@@ -49,9 +49,18 @@ pub enum Replicated {
         version: Version,
         /// How long a successor must be held, if the held entry outlives the refused one.
         hold_until: Option<Wall>,
+        /// Only plain writes of the replica's own clients are newer, and none of them is acknowledged yet.
+        is_concurrent: bool,
     },
     /// The replica refused the entry.
     Refused(Refusal),
+}
+
+impl Replicated {
+    /// `Superseded` by a write that may be acknowledged.
+    pub(crate) fn superseded(version: Version, hold_until: Option<Wall>) -> Self {
+        Self::Superseded { version, hold_until, is_concurrent: false }
+    }
 }
 
 /// Why a replica refused a request. Nothing changed there, unless the variant says so.
@@ -621,15 +630,16 @@ impl<'a> PeerMessage<'a> {
             Self::Replicated { id, hlc, state, outcome } => {
                 let fields = match outcome {
                     Replicated::Applied => 3,
-                    Replicated::Superseded { .. } => 6,
+                    Replicated::Superseded { is_concurrent, .. } => 6 + u32::from(*is_concurrent),
                     Replicated::Refused(_) => 4,
                 };
                 let mut encoder = Encoder::start(out, FrameType::Replicated, *id, fields);
                 encoder.fixed(hlc.0).uint(state.code());
                 match outcome {
                     Replicated::Applied => encoder.uint(0),
-                    Replicated::Superseded { version, hold_until } => {
-                        encoder.uint(1).version(*version).time(*hold_until)
+                    Replicated::Superseded { version, hold_until, is_concurrent } => {
+                        let encoder = encoder.uint(1).version(*version).time(*hold_until);
+                        if *is_concurrent { encoder.uint(1) } else { encoder }
                     }
                     Replicated::Refused(refusal) => encoder.uint(2).uint(refusal.code()),
                 };
@@ -716,7 +726,11 @@ impl<'a> PeerMessage<'a> {
                 let state = ReplicaState::of(decoder.uint()?)?;
                 let outcome = match decoder.uint()? {
                     0 => Replicated::Applied,
-                    1 => Replicated::Superseded { version: decoder.version()?, hold_until: decoder.time()? },
+                    1 => Replicated::Superseded {
+                        version: decoder.version()?,
+                        hold_until: decoder.time()?,
+                        is_concurrent: decoder.has_more() && decoder.uint()? == 1,
+                    },
                     2 => Replicated::Refused(Refusal::of(decoder.uint()?)),
                     _ => Replicated::Refused(Refusal::Unsupported),
                 };

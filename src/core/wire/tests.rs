@@ -192,7 +192,8 @@ impl<'a> Draw<'a> {
         let states = [ReplicaState::Ready, ReplicaState::Syncing, ReplicaState::SloppyOnly, ReplicaState::Fallback];
         let state = self.pick(&states);
         let refusal = self.pick(&Refusal::ALL);
-        let superseded = Replicated::Superseded { version: self.version(), hold_until: self.time() };
+        let (version, hold_until) = (self.version(), self.time());
+        let superseded = Replicated::Superseded { version, hold_until, is_concurrent: version.hlc.0 % 2 == 1 };
         let outcome = self.pick(&[Replicated::Applied, superseded, Replicated::Refused(refusal)]);
         let (entry, version) = (self.entry(), self.version());
         let absent = Found::Absent { forgotten: version };

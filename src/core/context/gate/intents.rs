@@ -272,8 +272,12 @@ impl Context {
         sent_at: Hlc,
     ) -> Replicated {
         let outcome = self.accept(slot, key, entry, Source::Current(sent_at));
-        match self.intents.effect_above(key, entry.version) {
-            Some(version) if outcome == Replicated::Applied => Replicated::Superseded { version, hold_until: None },
+        match (outcome, self.intents.effect_above(key, entry.version)) {
+            (Replicated::Applied, Some(version)) => Replicated::superseded(version, None),
+            (Replicated::Superseded { version, hold_until, .. }, None) => {
+                let is_concurrent = self.open_writes.are_unanswered(key.hash, entry.version, version);
+                Replicated::Superseded { version, hold_until, is_concurrent }
+            }
             _ => outcome,
         }
     }

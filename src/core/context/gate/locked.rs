@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | read, plain write | 40 ms | is refused, and its sender repeats it |
 //! | edit, conditional write, validation | 100 ms | the same |
+//! | edit that its own node retries | until its deadline | has an unknown outcome |
 //! | lock, of an older transaction or one without other locks | 100 ms | gets `Conflict` |
 //! | any other lock | no | gets `Conflict` |
 
@@ -95,8 +96,13 @@ impl Context {
             Conduct::Dies => return LockPassage::Refused { is_lock: true },
         };
         let (sender, encode) = waiting(self.now.mono, origin, classified.request);
+        let waits = match origin {
+            // A refusal would leave the outcome of its first attempt unknown.
+            Origin::Retry { .. } => self.wait_for_end(classified.hash, (class, LEASE_MAX), sender, encode),
+            _ => self.wait_at_lock(classified.hash, class, sender, encode),
+        };
         match class {
-            _ if self.wait_at_lock(classified.hash, class, sender, encode) => LockPassage::Waits,
+            _ if waits => LockPassage::Waits,
             Class::Plain | Class::Edit => LockPassage::Refused { is_lock: false },
             Class::Lock(_) => LockPassage::Refused { is_lock: true },
         }

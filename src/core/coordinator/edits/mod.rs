@@ -316,7 +316,13 @@ impl Coordinator {
                     Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED },
                     "a transaction has locked the key",
                 );
-                return self.refuse_edits(cx, (hash, usize::MAX), &why, out);
+                // A refusal would leave the outcome of a retry unknown, so it reads again.
+                let is_retry = |edit: &Edit| matches!(edit.task.origin, Origin::Retry { .. });
+                let turn = self.edits.turn(hash);
+                let (retries, others): (VecDeque<_>, _) =
+                    std::mem::take(&mut turn.edits).into_iter().partition(is_retry);
+                (turn.edits, turn.is_stale) = (retries, true);
+                return others.into_iter().for_each(|edit| edit.refuse(cx, &why, out));
             }
             ReadStep::End(found, quorum_info) if standing == Standing::Connected => (found, quorum_info),
             ReadStep::Fail { have } => return self.refuse_edits(cx, (hash, usize::MAX), &unavailable(have), out),

@@ -17,6 +17,7 @@ use crate::limits::BULK_BYTES_MIN;
 use crate::origin::{OperationId, Origin};
 use crate::outbox::ShardOutbox;
 use crate::retry;
+use crate::transaction::RETRY_WHEN_UNLOCKED;
 use crate::wire::client::{Reply, Request, Status};
 use crate::wire::commit::RequestId;
 use crate::wire::frame::Decoder;
@@ -78,6 +79,12 @@ impl Coordinator {
             return false;
         };
         let (to, may_have_run) = (*to, reply.maybe_applied || matches!(task.origin, Origin::Retry { .. }));
+        if may_have_run && reply.status == (Status::Overloaded { retry_after_ms: RETRY_WHEN_UNLOCKED }) {
+            // The owner has waited at a lock, which is a backoff. Only the deadline limits these retries.
+            let origin = Some(task.origin).filter(|origin| matches!(origin, Origin::Retry { .. }));
+            return origin.is_some()
+                && self.start_again(cx, id, origin, |this, cx, origin, it| this.start(cx, origin, it, out));
+        }
         if may_have_run {
             return retry::is_transient(reply.status) && self.retry_forwarded(cx, id, out);
         }

@@ -296,3 +296,19 @@ fn a_lock_request_that_still_waits_when_its_unlock_arrives_takes_no_lock() {
     assert_eq!(rig.call(A, &unlock(HOLDER)).status, Status::Ok);
     assert_eq!(locks_and_logs(&mut rig), (0, 0));
 }
+
+#[test]
+fn a_retried_edit_waits_until_the_lock_of_a_dead_sender_ends() {
+    let mut rig = Rig::new(RigConfig { nodes: 4, ..RigConfig::default() });
+    rig.run_for(SETTLED);
+    let edit = add("k", 1).deadline_ms(5_000);
+    let (first, client) = (rig.owners(&edit)[0], rig.fallbacks(&edit)[0]);
+    assert_written(&rig.call(client, &edit));
+    let mut sender = Sender::new(&mut rig, first);
+    ["k", "other"].into_iter().for_each(|key| _ = sender.add(&mut rig, key, 100));
+    sender.begin_commit(&rig).run_until(&mut rig, "log");
+    let ticket = rig.ask(client, &edit);
+    rig.run_for(MILLI * 10);
+    rig.kill(first);
+    assert_eq!(carried_votes::number(&rig.wait(ticket)), 2);
+}
