@@ -310,5 +310,6 @@ fn a_retried_edit_waits_until_the_lock_of_a_dead_sender_ends() {
     let ticket = rig.ask(client, &edit);
     rig.run_for(MILLI * 10);
     rig.kill(first);
+    rig.run_for(LEASE);
     assert_eq!(carried_votes::number(&rig.wait(ticket)), 2);
 }
