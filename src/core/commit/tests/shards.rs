@@ -152,6 +152,18 @@ fn a_forwarded_edit_whose_reply_is_lost_takes_effect_once() {
 }
 
 #[test]
+fn a_repeated_reply_reports_the_votes_of_its_copies() {
+    let (mut rig, call, [first, ..]) = counter(5);
+    let sender = rig.fallbacks(&call)[1];
+    rig.set_fate(move |from, to, _| if (from, to) == (first, sender) { Fate::Drop } else { Fate::Deliver });
+    let ticket = rig.ask(sender, &call.w(3));
+    rig.run_for(Duration::from_millis(10));
+    rig.kill(first);
+    let answer = rig.wait(ticket);
+    assert_eq!((number(&answer), answer.worth.acks, answer.worth.fallbacks), (2, 3, 1));
+}
+
+#[test]
 fn a_sender_that_was_paused_beyond_the_deadline_gets_the_recorded_reply() {
     let (mut rig, call, [first, ..]) = counter(4);
     let sender = rig.fallbacks(&call)[0];

@@ -171,10 +171,16 @@ pub(super) fn needs_copies(cx: &Context, subject: &RequestKey) -> bool {
         .is_some_and(|rules| rules.ack.is_durable() || subject.write > commit_quorum(rules))
 }
 
-/// Answers a request with the reply of its earlier attempt.
-pub(super) fn repeat_reply(cx: &mut Context, origin: Origin, reply: &[u8], out: &mut dyn ShardOutbox) {
+/// Answers a request with the reply of its earlier attempt. `worth` has the votes of a write since then.
+pub(super) fn repeat_reply(
+    cx: &mut Context,
+    origin: Origin,
+    reply: &[u8],
+    worth: Option<QuorumInfo>,
+    out: &mut dyn ShardOutbox,
+) {
     match Decoder::start(reply).and_then(|(_, id, mut decoder)| Reply::decode(id, &mut decoder)) {
-        Ok(reply) => deliver(origin, reply, out),
+        Ok(reply) => deliver(origin, Reply { worth: worth.unwrap_or(reply.worth), ..reply }, out),
         Err(_) => answer_failure(cx, origin, Status::Unknown, None, true, out),
     }
 }
@@ -218,7 +224,7 @@ impl Coordinator {
         let own = subject.options.id.and_then(|id| self.edits.commit.reply_of(id)).map(|record| record.reply);
         match own.or(edit.repeated.as_deref()) {
             None => return reject_late(cx, origin, subject.options, out),
-            Some(reply) if !needs_copies(cx, subject) => repeat_reply(cx, origin, reply, out),
+            Some(reply) if !needs_copies(cx, subject) => repeat_reply(cx, origin, reply, None, out),
             Some(reply) => {
                 let reply = reply.into();
                 merge_found(cx, subject, basis.found, basis.known);

@@ -49,7 +49,7 @@ impl Coordinator {
                     } else if let Some(edit) = turn.edits.remove(at) {
                         turn.running -= 1;
                         let origin = edit.release(cx).0.origin;
-                        repeat_reply(cx, origin, reply, out);
+                        repeat_reply(cx, origin, reply, None, out);
                     }
                 }
                 self.on_aborted(cx, hash, Objection::Conflict, out);

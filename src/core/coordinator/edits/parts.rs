@@ -301,7 +301,16 @@ impl Coordinator {
     ) {
         let (origin, subject) = (task.origin, task.subject.clone());
         let hash = subject.options.id.expect("a repeated edit has an id").part_hash(subject.hash);
-        let Some(held) = replicable_entry(cx, &subject) else { return repeat_reply(cx, origin, &reply, out) };
+        let Some(held) = replicable_entry(cx, &subject) else {
+            // The entry has expired or was evicted since.
+            return repeat_reply(
+                cx,
+                origin,
+                &reply,
+                Some(QuorumInfo { superseded: true, ..worth(cx, &subject, 1) }),
+                out,
+            );
+        };
         if self.edits.parts.get(hash).is_some() || !cx.make_room_for(PART_BYTES) {
             return answer_failure(cx, origin, Status::Unknown, None, true, out);
         }
@@ -349,7 +358,9 @@ impl Coordinator {
             && let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash)
         {
             match stored {
-                Ok(_) if let Awaited::Copies(reply) = awaited => repeat_reply(cx, task.origin, &reply, out),
+                Ok(worth) if let Awaited::Copies(reply) = awaited => {
+                    repeat_reply(cx, task.origin, &reply, Some(*worth), out)
+                }
                 Ok(_) => accept(cx, &task, task.subject.write, out),
                 Err((status, text)) => answer_failure(cx, task.origin, *status, text.as_deref(), true, out),
             }
