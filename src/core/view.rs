@@ -193,6 +193,11 @@ impl View {
         !self.members.is_empty() && self.members.iter().all(|member| member.knows(feature))
     }
 
+    /// Whether a member runs a version without the commit. One that has just restarted has announced nothing yet.
+    pub fn has_member_without_commit(&self) -> bool {
+        self.members.iter().any(|member| member.features.has_baseline() && !member.knows(Feature::Commit))
+    }
+
     /// The newest active layout's ring.
     pub fn newest(&self) -> Option<&Arc<Ring>> {
         self.ring.iter().chain(&self.other_layout).max_by_key(|ring| ring.name())

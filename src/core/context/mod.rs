@@ -61,7 +61,7 @@ use crate::storage::{CollectionWatermark, ExportList};
 use crate::tier::hidden::HiddenStubs;
 use crate::tier::in_use::InUse;
 use crate::time::{Now, Wall};
-use crate::view::{MemberView, View};
+use crate::view::View;
 use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::{Replicated, ReplicationKind};
 use extensions::Extensions;
@@ -102,7 +102,7 @@ pub(crate) struct Context {
     pub(crate) promises: Promises,
     pub(crate) locks: Locks,
     pub(crate) intents: WriteIntents,
-    /// All members know the commit.
+    /// The members know the commit, as far as they have announced their features.
     pub(crate) has_commit: bool,
     pub(crate) waiters: WaitQueue,
     pub(crate) hints: HintStore,
@@ -199,10 +199,10 @@ impl Context {
     /// Takes a new view, and returns the old one. The shard keeps a copy, whose reference count no other thread writes.
     pub(crate) fn set_view(&mut self, view: &View) -> Arc<View> {
         self.routes = Routes::of(view);
-        // A member that has just restarted has announced nothing yet.
-        let is_older = |member: &MemberView| member.features.has_baseline() && !member.knows(Feature::Commit);
-        let is_known = self.has_commit || view.is_on(Feature::Commit) || view.all_know(Feature::Commit);
-        self.has_commit = is_known && !view.members.iter().any(is_older);
+        // A restarted node serves before it has heard all members, and must not decide edits alone beside their votes.
+        let has_peer = view.members.iter().any(|member| member.node != view.me && member.knows(Feature::Commit));
+        let is_known = self.has_commit || has_peer || view.is_on(Feature::Commit) || view.all_know(Feature::Commit);
+        self.has_commit = is_known && !view.has_member_without_commit();
         std::mem::replace(&mut self.view, Arc::new(view.clone()))
     }
 

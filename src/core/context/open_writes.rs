@@ -82,7 +82,7 @@ impl OpenWrites {
         self.writes[usize::from(index)].replaced = replaced;
     }
 
-    /// Whether all versions of a key above `older`, up to `held`, are plain writes whose callers still wait.
+    /// Whether all versions of a key above `older`, up to `held`, are unacknowledged plain writes.
     #[cold]
     pub(crate) fn are_unanswered(&self, hash: KeyHash, older: Version, held: Version) -> bool {
         let writes = self.of(hash).map(|index| &self.writes[usize::from(index)]);

@@ -4,15 +4,15 @@
 //! Invariants:
 //! - The primary part is sent only after each secondary part has reported its quorum.
 //! - The sender decides nothing after that. It learns the outcome from the primary part.
-//! - The id of a committed attempt ends only when a quorum of each secondary part has stored its effects.
+//! - The id of a committed attempt ends when a quorum of each secondary part has stored its effects, or no intent is left.
 
+use super::RETRY_MS;
 use super::commit::{Abort, CONFLICTS_MAX};
 use super::drafts::{Key, Transaction};
 use super::effect::Effect;
 use super::fences::{OwnedFence, Resolved, persist, resolve};
 use super::host::{Call, Host, Response, call};
 use super::step::{Fence, PartKey, PartRefusal, PartRequest, PartStep, Rules, Step};
-use super::{LEASE_MAX, RETRY_MS, millis};
 use crate::id::NamespaceId;
 use crate::limits::KEY_BYTES_MAX;
 use crate::time::Wall;
@@ -27,6 +27,8 @@ use std::rc::Rc;
 /// An attempt with more keys or bytes takes locks. An owner handles a part without a break.
 const KEYS_MAX: usize = 1_024;
 const BYTES_MAX: usize = 256 << 10;
+/// The record of an unfinished attempt stays as long as the intents of its secondary parts.
+const RECORD_KEPT_MS: u64 = 5 * 60_000;
 
 /// The id of a committed attempt, until its secondary parts are stored.
 #[derive(Debug)]
@@ -251,7 +253,7 @@ impl Transaction {
     ) -> Result<ByParts, Abort<H::Error>> {
         let (primary, secondaries) = parts.split_last().expect("an attempt has a part");
         let (numbers, now) = (host.request_numbers(), host.millis());
-        let id = numbers.borrow_mut().begin(now, deadline.max(now) + millis(LEASE_MAX));
+        let id = numbers.borrow_mut().begin(now, deadline.max(now) + RECORD_KEPT_MS);
         let prepare = |this: &Self, part: &Part, role| {
             let (is_whole, flushed) = (secondaries.is_empty(), this.rules[&part.first.0].flushed);
             let request = PartRequest { id, role, is_whole, flushed, fences: &part.fences, keys: &part.keys };

@@ -27,7 +27,8 @@ pub trait Port {
     /// Whether each key of a namespace has one owner, which needs no disk. Most writes are then answered at once.
     fn has_sole_owners(&self, namespace: NamespaceId) -> bool;
 
-    /// Whether a read in this namespace sees each acknowledged write. Otherwise no order of writes can be promised.
+    /// Whether a read in this namespace sees each acknowledged write, and all members know the commit. Otherwise no
+    /// order of writes can be promised.
     fn is_exact(&self, namespace: NamespaceId) -> bool;
 
     /// Prefetches the entries of `keys`, each with whether it is written. Then calls `work`, which submits requests for

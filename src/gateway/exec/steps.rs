@@ -96,6 +96,11 @@ impl StepHost {
         self.0.port.iter().for_each(ShardPort::end_turn);
     }
 
+    /// See `Port::is_exact`.
+    pub(crate) fn is_exact(&self, namespace: NamespaceId) -> bool {
+        self.0.port.as_ref().is_none_or(|port| port.is_exact(namespace))
+    }
+
     /// The time that decides on expiry in this node.
     pub(crate) fn wall(&self) -> Wall {
         self.0.namespace.node_clock()

@@ -377,7 +377,8 @@ impl Worker {
         let is_one_node = view.ring.as_ref().is_some_and(|ring| ring.width() == 1);
         let sole = view.namespaces.iter().filter(|(_, it)| (is_one_node || it.n == 1) && !it.ack.is_durable());
         self.sole_owners = sole.map(|(id, _)| id).collect();
-        let inexact = view.namespaces.iter().filter(|(_, it)| !it.is_exact());
+        let lacks_commit = view.has_member_without_commit();
+        let inexact = view.namespaces.iter().filter(|(_, it)| lacks_commit || !it.is_exact());
         self.inexact = inexact.map(|(id, _)| id).collect();
         self.layout = view.ring.as_ref().map(|ring| ring.name());
         let access = NamespaceAcl::of(&view);

@@ -36,7 +36,7 @@ impl Transactions {
         let table = self.shared.transactions.forwarding.as_ref().and_then(|it| it.node.namespaces());
         let first_key = |job: &Job| {
             let (namespace, key) = self.named_keys(job).next()?;
-            table.as_ref()?.get(namespace).filter(|it| it.n > 1 && it.is_exact())?;
+            table.as_ref()?.get(namespace).filter(|it| it.n > 1 && it.is_exact() && self.host.is_exact(namespace))?;
             self.namespaces[job.database].check_key(key).ok().map(|()| (namespace, key.clone()))
         };
         let keys: Vec<Key> = jobs.iter().map(first_key).collect::<Option<_>>().unwrap_or_default();
