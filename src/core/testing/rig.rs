@@ -67,6 +67,8 @@ pub struct RigConfig {
     pub has_slots: bool,
     /// The nodes know the commit. Without it they decide edits as a mesh with an older member does.
     pub commits: bool,
+    /// No node has heard the features of this one, and the commit is not finalized.
+    pub unannounced: Option<usize>,
 }
 
 impl RigConfig {
@@ -96,6 +98,7 @@ impl Default for RigConfig {
             is_one_zone: false,
             has_slots: false,
             commits: true,
+            unannounced: None,
         }
     }
 }
@@ -519,7 +522,11 @@ impl Rig {
                 up,
                 passed_over: self.passed_over.contains(&(node, whom)),
                 near: whom == node || self.config.is_one_zone,
-                features: self.config.features(),
+                features: if self.config.unannounced == Some(whom) {
+                    FeatureSet::default()
+                } else {
+                    self.config.features()
+                },
             }
         };
         let known = &self.nodes[node];
@@ -546,7 +553,10 @@ impl Rig {
             refuses_tokens: false,
             state: if is_member { known.state } else { ReplicaState::Fallback },
             fence: known.fence,
-            on: self.config.features(),
+            on: self
+                .config
+                .unannounced
+                .map_or(self.config.features(), |_| self.config.features().without(Feature::Commit)),
             time: Some(known.time),
             time_is_guess: known.time_is_guess,
         }

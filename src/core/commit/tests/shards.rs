@@ -102,6 +102,13 @@ fn without_the_commit_a_counted_delete_does_nothing() {
 }
 
 #[test]
+fn a_node_that_has_not_heard_all_members_yet_uses_the_commit() {
+    let mut rig = Rig::new(RigConfig { unannounced: Some(2), ..RigConfig::default() });
+    rig.call(0, &Call::put("k", "v"));
+    assert_eq!(rig.call(0, &Call::delete("k").when(Condition::COUNTED)).status, Status::Ok);
+}
+
+#[test]
 fn edits_that_wait_share_an_attempt() {
     let ((mut rig, call, [first, ..]), prepares) = (counter(3), Rc::new(Cell::new(0)));
     let counted = Rc::clone(&prepares);
