@@ -164,11 +164,11 @@ pub(super) fn worth(cx: &Context, subject: &RequestKey, acks: u8) -> QuorumInfo 
     QuorumInfo { acks, epoch: cx.routes.epoch(), degraded: subject.degraded, ..QuorumInfo::default() }
 }
 
-/// Whether the reply to an edit promises disks, or more copies than its votes. A reply record proves neither.
+/// Whether the reply to an edit promises disks, more copies than its votes, or copies in a layout that may be newer
+/// than its commit. A reply record proves none of them.
 pub(super) fn needs_copies(cx: &Context, subject: &RequestKey) -> bool {
-    cx.replica
-        .rules(subject.namespace)
-        .is_some_and(|rules| rules.ack.is_durable() || subject.write > commit_quorum(rules))
+    let needs = |rules: &NamespaceRules| rules.ack.is_durable() || subject.write > commit_quorum(rules);
+    cx.view.other_layout.is_some() || cx.replica.rules(subject.namespace).is_some_and(needs)
 }
 
 /// Answers a request with the reply of its earlier attempt. `worth` has the votes of a write since then.
