@@ -104,6 +104,8 @@ pub(crate) struct Context {
     pub(crate) intents: WriteIntents,
     /// The members know the commit, as far as they have announced their features.
     pub(crate) has_commit: bool,
+    /// Another member has been up since this process began.
+    pub(crate) has_met_member: bool,
     pub(crate) waiters: WaitQueue,
     pub(crate) hints: HintStore,
     pub(crate) hidden: HiddenStubs,
@@ -163,6 +165,7 @@ impl Context {
             locks: Locks::default(),
             intents: WriteIntents::default(),
             has_commit: false,
+            has_met_member: false,
             waiters: WaitQueue::default(),
             hints: hints::new_store(&config),
             hidden: HiddenStubs::default(),
@@ -203,6 +206,7 @@ impl Context {
         let has_peer = view.members.iter().any(|member| member.node != view.me && member.knows(Feature::Commit));
         let is_known = self.has_commit || has_peer || view.is_on(Feature::Commit) || view.all_know(Feature::Commit);
         self.has_commit = is_known && !view.has_member_without_commit();
+        self.has_met_member |= view.members.iter().any(|member| member.up && member.node != view.me);
         std::mem::replace(&mut self.view, Arc::new(view.clone()))
     }
 

@@ -163,6 +163,10 @@ impl Coordinator {
         if subject.commits && !route.owners.contains(&route.me) && route.owners.iter().any(|it| cx.reachable(*it)) {
             return Err(refused(Status::NotOwner, "the layout changed while the request ran"));
         }
+        // A peer tells a restarted node the time just before it counts as up. The owners may well be voting.
+        if subject.commits && !cx.has_met_member && !cx.view.time_is_guess {
+            return Err(refused(Status::NotReady, "this node has just started, and has not met the others yet: retry"));
+        }
         subject.commits = subject.commits && self.standing(cx, &subject) != Standing::Unable;
         if subject.options.id.is_some() && !subject.commits {
             return Err(without_commit());

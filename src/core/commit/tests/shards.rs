@@ -4,6 +4,7 @@ use crate::testing::{Call, CallResult, Fate, Rig, RigConfig};
 use crate::tests::requests::carried_votes::number;
 use crate::tests::requests::mutations::add;
 use crate::wire::commit::CommitMessage;
+use crate::wire::peer::ReplicaState;
 use crate::wire::{Condition, PeerMessage, Status};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -192,4 +193,13 @@ fn a_proposer_without_votes_stores_nothing() {
     rig.heal();
     assert_at_rest(&mut rig);
     assert_eq!(number(&rig.call(first, &call)), 3);
+}
+
+#[test]
+fn a_restarted_node_decides_no_edit_before_it_has_met_a_member() {
+    let (mut rig, call, [first, second, third]) = counter(3);
+    rig.kill(first);
+    [second, third].into_iter().for_each(|other| rig.believe_down(first, other, true));
+    rig.restart(first, ReplicaState::Syncing);
+    assert_eq!(rig.call(first, &call).status, Status::NotReady);
 }
