@@ -4,7 +4,7 @@
 //! Invariants:
 //! - The primary part is sent only after each secondary part has reported its quorum.
 //! - The sender decides nothing after that. It learns the outcome from the primary part.
-//! - The id of a committed attempt ends when a quorum of each secondary part has stored its effects, or no intent is left.
+//! - The id of a committed attempt ends when a quorum of each secondary part has its effects, or no intent is left.
 
 use super::RETRY_MS;
 use super::commit::{Abort, CONFLICTS_MAX};
