@@ -27,7 +27,7 @@ pub struct Profile {
     pub(crate) deadline: Deadline,
     pub(crate) metered_deadline: Option<Duration>,
     pub(crate) edit_reply_timeout: Option<Duration>,
-    pub(crate) relays_edits: bool,
+    pub(crate) is_redis_port: bool,
     pub(crate) attempt_read: Duration,
     pub(crate) attempt_write: Duration,
     pub(crate) dial: Duration,
@@ -45,7 +45,7 @@ impl Default for Profile {
             deadline: Deadline::After(Duration::from_secs(1)),
             metered_deadline: None,
             edit_reply_timeout: None,
-            relays_edits: false,
+            is_redis_port: false,
             attempt_read: Duration::from_millis(300),
             attempt_write: Duration::from_millis(550),
             dial: Duration::from_secs(1),
@@ -106,11 +106,12 @@ impl Profile {
         self
     }
 
-    /// Sends edits through the embedded node, which retries them safely if an owner fails. The Redis port uses it.
+    /// Sends edits through the embedded node, which retries them safely if an owner fails. It also refuses a read
+    /// that is `cut_off`, because a Redis client cannot see that flag.
     #[doc(hidden)]
     #[must_use]
-    pub fn relay_edits(mut self) -> Self {
-        self.relays_edits = true;
+    pub fn for_redis_port(mut self) -> Self {
+        self.is_redis_port = true;
         self
     }
 

@@ -13,14 +13,11 @@ use crate::{
     time::{Mono, Now, Wall},
     value::Hlc,
 };
-use std::time::Duration;
 
 /// A clock that must go back loses one millisecond in this many, so TTLs stay accurate to 1 %.
 const SLOWED: i64 = 100;
 /// A clock that is too far ahead to serve stands still.
 const STOPPED: i64 = 1;
-/// How far ahead of mesh time the versions of an earlier process can be. A restarted shard starts above them.
-pub(crate) const ABOVE_EARLIER: Duration = CLOCK_OFFSET_MAX.checked_div(2).expect("two is not zero");
 
 /// `Clock::stamp_just_above` cycles through this many offsets.
 pub(crate) const OFFSETS: u64 = 61;
@@ -127,7 +124,7 @@ impl Clock {
         }
     }
 
-    /// Sets the mesh time.
+    /// Sets the mesh time. The first one must be above the versions of the earlier process (`control::mesh_time`).
     pub fn follow(&mut self, time: MeshTime, now: Now) {
         let wall = time.wall(now.mono);
         if !self.synced {
@@ -136,7 +133,7 @@ impl Clock {
                 // that is so far ahead that they would reject this node's versions.
                 self.last = if self.received.wall() > wall + MESSAGE_AGE_MAX { Hlc::default() } else { self.received };
             }
-            self.last = self.last.max(self.floor.min(Hlc::at(wall + ABOVE_EARLIER)));
+            self.last = self.last.max(self.floor.min(Hlc::at(wall)));
             self.floor = self.last;
         }
         (self.time, self.synced) = (Some(time), true);
@@ -287,16 +284,14 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_clock_stamps_at_once_and_above_its_earlier_process() {
+    fn the_bound_of_an_earlier_process_puts_no_stamp_ahead_of_the_time() {
         let stamped = |floor| {
             let mut clock = Clock::new(Hlc::at(Wall(floor)));
             clock.observe(at(0, 1_000_000));
             clock.follow(MeshTime::of(at(0, 1_000_000)), at(0, 1_000_000));
             clock.stamp(at(0, 1_000_000))
         };
-        assert_eq!(stamped(990_000).wall(), Wall(1_000_000));
-        assert!(stamped(1_000_200) > Hlc::at(Wall(1_000_200)));
-        assert_eq!(stamped(1_009_000).wall(), Wall(1_000_250), "peers refuse what is further ahead");
+        assert_eq!([990_000, 1_009_000].map(|floor| stamped(floor).wall()), [Wall(1_000_000); 2]);
     }
 
     #[test]

@@ -41,6 +41,8 @@ const VALUES_AT_ONCE: usize = 64;
 const PARALLEL_MAX: usize = 64;
 /// The timeout of a request to one owner.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a scan waits for the other owners, once a majority has answered.
+const LAST_OWNER_WAIT: Duration = Duration::from_millis(60);
 /// The delay between retries while too few owners answer.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a scan retries if the profile has no deadline.
@@ -309,15 +311,16 @@ async fn fetch(namespace: Namespace, prefix: Bytes, from: KeyHash, mut limits: P
 async fn part(namespace: &Namespace, prefix: &Bytes, from: KeyHash, limits: PageLimits) -> Result<Page, Error> {
     let asked = partitions(namespace, from, limits.parallel)?;
     let share = u32::try_from(limits.value_bytes / asked.len()).unwrap_or(u32::MAX);
-    let calls = asked.iter().flat_map(|(at, owners)| {
+    let calls = asked.iter().map(|(at, owners)| {
         let budgets = std::iter::once(share).chain(std::iter::repeat(0));
         let calls = owners.iter().zip(budgets);
-        calls.map(move |(owner, value_bytes)| ask(namespace, prefix.clone(), *at, (limits.most, value_bytes), owner))
+        let calls =
+            calls.map(|(owner, value_bytes)| ask(namespace, prefix.clone(), *at, (limits.most, value_bytes), owner));
+        Box::pin(listings(namespace, calls.collect(), share == 0))
     });
-    let mut answers = Join::new(calls.collect()).await.into_iter();
+    let answers = Join::new(calls.collect()).await;
     let (mut page, mut next) = (ScanPage::default(), Some(from));
-    for (at, owners) in &asked {
-        let answers: Vec<_> = answers.by_ref().take(owners.len()).collect();
+    for ((at, _), answers) in asked.iter().zip(answers) {
         // An earlier partition has more than one page, so this one is scanned again after it.
         if next != Some(*at) {
             break;
@@ -325,6 +328,33 @@ async fn part(namespace: &Namespace, prefix: &Bytes, from: KeyHash, limits: Page
         next = merge(&answers, &mut page)?.0.checked_add(1).map(KeyHash);
     }
     Ok((page, next))
+}
+
+/// The listings of one partition's owners. With `may_skip` it waits only briefly for owners that it does not need.
+async fn listings(
+    namespace: &Namespace,
+    mut calls: Vec<OpFuture<'_, Bytes, NoValue, Bytes>>,
+    may_skip: bool,
+) -> Vec<Result<Bytes, Error>> {
+    let silent = || Err(Error::new(ErrorKind::Timeout, "the node did not answer in time"));
+    let (mut answers, mut grace) = (vec![None; calls.len()], None);
+    poll_fn(|context| {
+        for (call, answer) in calls.iter_mut().zip(&mut answers).filter(|(_, answer)| answer.is_none()) {
+            if let Poll::Ready(ready) = Pin::new(call).poll(context) {
+                *answer = Some(ready);
+            }
+        }
+        let count = answers.iter().flatten().count();
+        let is_late = may_skip
+            && (calls.len() / 2 + 1..calls.len()).contains(&count)
+            && grace.get_or_insert_with(|| namespace.shared.pause(LAST_OWNER_WAIT)).as_mut().poll(context).is_ready();
+        if count < calls.len() && !is_late {
+            return Poll::Pending;
+        }
+        let so_far = Vec::from_iter(answers.iter().map(|answer| answer.clone().unwrap_or_else(silent)));
+        if is_late && merge(&so_far, &mut ScanPage::default()).is_err() { Poll::Pending } else { Poll::Ready(so_far) }
+    })
+    .await
 }
 
 impl Namespace {

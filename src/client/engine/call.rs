@@ -11,6 +11,7 @@
 
 use crate::clock::millis;
 use crate::engine::direct_read::DirectRead;
+use crate::engine::edit_ids::EditId;
 use crate::engine::first_attempt::FirstAttempt;
 use crate::engine::near_cache::NearCacheState;
 use crate::engine::op::{LentPayload, Payload};
@@ -134,6 +135,7 @@ pub(crate) struct CallState<'a> {
     /// When its last attempt ends.
     pub(super) attempt_ends: u64,
     pub(crate) maybe_applied: bool,
+    pub(super) edit_id: EditId,
     /// A node that is alive had no time for this write's value, so the next attempt gets all the time that is left.
     pub(super) is_congested: bool,
     /// The value of this `if_version` write comes from a loader, and is not derived from the value that it replaces.
@@ -230,6 +232,7 @@ impl CallState<'_> {
             end: FOREVER,
             attempt_ends: 0,
             maybe_applied: false,
+            edit_id: EditId::None,
             is_congested: false,
             is_loaded: false,
             is_once: false,
@@ -253,6 +256,7 @@ impl CallState<'_> {
 impl Drop for CallState<'_> {
     #[inline]
     fn drop(&mut self) {
+        self.end_id();
         match &self.stage {
             Stage::New | Stage::Local { .. } | Stage::Queued(_) | Stage::Over => {}
             Stage::Next | Stage::Answered(_) | Stage::DirectRead(_) | Stage::Pausing(_) | Stage::Failing(..) => {
@@ -512,12 +516,12 @@ impl LentCall<'_, '_> {
         let grace_ms = self.reply_grace(now, end);
         let (reply_by, deadline_ms) = (end + u64::from(grace_ms), timeout_ms.saturating_add(grace_ms));
         let (namespace, consistency, key) = (self.namespace, self.consistency, self.key);
-        let (payload, trace) = (&self.payload, &self.trace);
         // A node that forwards the request adds its own vote.
         let forwarding = self.forwarding_link();
         let vote = if forwarding.is_none() { self.own_vote(&link) } else { None };
-        let options = RequestOptions { embedded: forwarding.is_some(), ..self.request_options(now, timeout_ms) };
-        let link = forwarding.unwrap_or(link);
+        let (embedded, link) = (forwarding.is_some(), forwarding.unwrap_or(link));
+        let options = RequestOptions { embedded, id: self.id_for(&link, now), ..self.request_options(now, timeout_ms) };
+        let (payload, trace) = (&self.payload, &self.trace);
         let (vote, sent) = (vote.as_ref().map(CarriedVote), now.max(1));
         let request =
             payload.op().map(|op| Request { id: 0, deadline_ms, sent, consistency, namespace, key, op, vote, options });
@@ -529,7 +533,8 @@ impl LentCall<'_, '_> {
             (None, _) => unreachable!("all others are operations on keys"),
         };
         let batched = request.as_ref().filter(|_| !trace.is_on());
-        let outgoing = Outgoing { bytes, deadline: self.end, reply_by, request: batched, encode };
+        let outgoing =
+            Outgoing { bytes, deadline: self.end, reply_by, has_id: options.id.is_some(), request: batched, encode };
         match link.submit(now, end, self.hash, context.waker(), outgoing) {
             Ok(request_id) => {
                 (self.attempts, self.attempt_ends) = (self.attempts + 1, end);
@@ -550,6 +555,14 @@ impl LentCall<'_, '_> {
             Err(SubmitError::Full) => {
                 let text = "too many bytes wait to be sent to this node";
                 Err(Error::new(ErrorKind::Overloaded, text).at(link.address))
+            }
+            Err(SubmitError::TakesNoId) if self.drop_id() => {
+                self.tried.take_back();
+                Ok(Attempt::Deferred)
+            }
+            Err(SubmitError::TakesNoId) => {
+                let text = "this node runs an older version, and cannot tell whether an earlier attempt was applied";
+                Err(Error::new(ErrorKind::Unknown, text).at(link.address))
             }
             Err(SubmitError::TooLarge(message)) => Err(Error::new(ErrorKind::TooLarge, message)),
         }
@@ -674,7 +687,7 @@ impl LentCall<'_, '_> {
     /// its reply then share packets with the replication between the two nodes.
     #[inline]
     fn forwarding_link(&self) -> Option<Arc<Connection>> {
-        if self.profile().relays_edits && self.pinned.is_none() && self.payload.is_relayed() {
+        if self.profile().is_redis_port && self.pinned.is_none() && self.payload.is_relayed() {
             let link = self.mesh.table.load().as_ref().as_ref()?.relay(self.hash?, &*self.mesh)?.clone();
             return (!link.avoided()).then_some(link);
         }

@@ -326,6 +326,7 @@ impl Shared {
             let request = vote(at > 0);
             let encode = |out: &mut BytesMut, id| trace.encode(out, |out| Request { id, ..request }.encode(out));
             let outgoing = Outgoing {
+                has_id: false,
                 bytes: key.len(),
                 deadline: end,
                 reply_by: 0,

@@ -2,7 +2,8 @@
 //! `Namespace`.
 //!
 //! - One call: `call` is its state machine, and the place to start reading. `op` is its operation, `router`
-//!   chooses its link, `retry` handles failed attempts, and `decode` reads its response.
+//!   chooses its link, `retry` handles failed attempts, and `decode` reads its response. `edit_ids` makes an edit
+//!   safe to retry.
 //! - Shortcuts: `shortcut` says when one is allowed. `inline` uses the embedded node, and `direct_read` reads a
 //!   quorum without a coordinator.
 //! - Around a call: `near_cache`, `session`, `single_flight` and `traces`.
@@ -12,6 +13,7 @@
 pub(crate) mod call;
 pub(crate) mod decode;
 pub(crate) mod direct_read;
+mod edit_ids;
 pub(crate) mod first_attempt;
 mod health;
 pub(crate) mod inline;

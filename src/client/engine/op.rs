@@ -100,7 +100,7 @@ impl<'a> LentPayload<'a> {
         })
     }
 
-    /// Whether a node that forwards it leaves a silent owner sooner than a client could. See `Profile::relay_edits`.
+    /// Whether a node that forwards it leaves a silent owner sooner than a client could. See `Profile::for_redis_port`.
     pub(crate) fn is_relayed(&self) -> bool {
         let is_wanted = match self {
             Self::Step(bytes) => matches!(

@@ -1,7 +1,7 @@
 //! Handles the end of an attempt: classifies a failure, and decides whether and when the call retries.
 //!
-//! `meshwork_core::retry` says which operations are safe to repeat. A retry must also fit the call's deadline and its
-//! retry limit. It draws on the retry budget, unless the failed attempt cost the mesh no work.
+//! `meshwork_core::retry` says which operations are safe to repeat, beside those with an id. A retry must also fit the
+//! call's deadline and its retry limit. It draws on the retry budget, unless the failed attempt cost the mesh no work.
 
 use crate::clock::millis;
 use crate::engine::call::{FOREVER, LentCall, Stage};
@@ -52,11 +52,11 @@ impl LentCall<'_, '_> {
         link: Arc<Connection>,
     ) -> Option<Result<(Response, Arc<Connection>), Error>> {
         match outcome {
-            Ok(answer) if self.maybe_applied && self.may_have_expired(&answer) => {
+            Ok(answer) if self.maybe_applied && !self.has_record() && self.may_have_expired(&answer) => {
                 let text = "the key has no value now, and an earlier attempt may have set its expiry";
                 Some(Err(self.over(Error::new(ErrorKind::Unknown, text).at(link.address))))
             }
-            Ok(answer) if answer.worth.sloppy && self.needs_quorum && !self.accepts_sloppy_read(answer.worth) => {
+            Ok(answer) if answer.worth.sloppy && !self.accepts_sloppy_read(answer.worth) => {
                 let (status, body) = (Status::Unavailable { need: 0, have: 0 }, Body::Text(WITHOUT_QUORUM.into()));
                 self.after_failure(Ok(Response { status, body, ..answer }), &link).map(Err)
             }
@@ -70,9 +70,12 @@ impl LentCall<'_, '_> {
         }
     }
 
-    /// See `Namespace::with_read_quorum`.
+    /// See `Namespace::with_read_quorum`, and `Profile::for_redis_port`.
     #[cold]
     fn accepts_sloppy_read(&self, worth: QuorumInfo) -> bool {
+        if !(self.needs_quorum || worth.cut_off && self.profile().is_redis_port) {
+            return true;
+        }
         let namespaces = self.mesh.dialer.local.as_ref().and_then(|node| node.namespaces());
         let Some(namespace) = namespaces.as_ref().and_then(|all| all.get(self.namespace)) else { return false };
         let owners = self.mesh.table.load().as_ref().as_ref().map(|table| table.width().min(namespace.n.into()));
@@ -97,12 +100,18 @@ impl LentCall<'_, '_> {
     /// Returns the error that ends the call, or `None` if the call continues.
     #[cold]
     fn after_failure(&mut self, outcome: Outcome, link: &Connection) -> Option<Error> {
+        if self.has_lost_id(&outcome) {
+            // The routing may be old.
+            self.mesh.dialer.events.stale();
+            self.tried.take_back();
+            return None;
+        }
         // A write on a lost link may still run until its deadline. Neither its retry nor the caller's next write may be
         // sent before that.
         let may_run = matches!(outcome, Err(Failure::Lost { sent: true, .. }))
             && !self.mesh.is_closed()
             // A link within the process ends only with its node.
-            && self.mesh.dialer.local.as_ref().is_none_or(|local| link.node() != Some(local.node()))
+            && !self.is_local(link)
             && self.payload.op().is_some_and(|op| op.writes());
         let left = if may_run { self.attempt_ends.saturating_sub(self.mesh.dialer.clock.now()) } else { 0 };
         let left = Duration::from_millis(left);
@@ -174,8 +183,8 @@ impl LentCall<'_, '_> {
         self.mesh.observe_epoch(answer.worth.epoch);
         let maybe = answer.maybe_applied && self.payload.is_write();
         let retry = match self.payload.op() {
-            Some(op) => retry::may_retry(&op, answer.status, maybe),
-            None => retry::is_transient(answer.status),
+            Some(op) if !self.has_record() => retry::may_retry(&op, answer.status, maybe),
+            _ => retry::is_transient(answer.status),
         };
         let (kind, message) = match answer.status {
             Status::Ok | Status::NotFound | Status::Conflict => unreachable!("a success is not judged"),
@@ -280,7 +289,7 @@ impl LentCall<'_, '_> {
         self.maybe_applied |= maybe;
         error = error.at(link.address);
         let closed = *error.kind() == ErrorKind::Closed;
-        let retry = Retry::paid_if(!closed && (!maybe || self.payload.is_repeatable()));
+        let retry = Retry::paid_if(!closed && (!maybe || self.payload.is_repeatable() || self.has_record()));
         (error, if unsent && !closed { Retry::Free } else { retry }, Duration::ZERO)
     }
 }

@@ -390,7 +390,15 @@ mod tests {
 
     fn routing_of(owners: Vec<LayoutMember>, members: std::collections::BTreeMap<NodeId, NodeLocation>) -> Routing {
         let layout = Layout { epoch: 1, n: 3, partitions: 64, members: owners };
-        Routing { cluster: ClusterId(7), has_slots: false, layout, members, leased: Vec::new(), wall: None }
+        Routing {
+            cluster: ClusterId(7),
+            has_slots: false,
+            layout,
+            members,
+            leased: Vec::new(),
+            exact: Vec::new(),
+            wall: None,
+        }
     }
 
     #[test]

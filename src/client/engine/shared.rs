@@ -5,6 +5,7 @@
 
 use crate::backoff::RetryBudget;
 use crate::engine::direct_read::QuorumCache;
+use crate::engine::edit_ids::EditNumbers;
 use crate::engine::near_cache::{self, NearCache};
 use crate::engine::router::{Links, RoutingTable};
 use crate::engine::single_flight::SingleFlight;
@@ -57,6 +58,7 @@ pub(crate) struct Shared {
     pub(crate) cut_off: AtomicBool,
     pub(crate) value_max: AtomicUsize,
     pub(crate) budget: RetryBudget,
+    pub(super) edit_numbers: EditNumbers,
     pub(crate) single_flight: SingleFlight,
     pub(crate) near: NearCache,
     pub(crate) hot: Arc<HotKeys>,
@@ -137,6 +139,7 @@ impl Shared {
             cut_off: AtomicBool::new(false),
             value_max: AtomicUsize::new(meshwork_core::limits::VALUE_BYTES_MAX as usize),
             budget: RetryBudget::new(),
+            edit_numbers: EditNumbers::default(),
             single_flight: SingleFlight::default(),
             near: NearCache::new(),
             quorums: QuorumCache::default(),

@@ -110,6 +110,8 @@ pub(crate) struct Outgoing<'a, F> {
     pub(crate) deadline: u64,
     /// The attempt may last until then while its node is not silent.
     pub(crate) reply_by: u64,
+    /// Whether it is a request with `RequestOptions::id`.
+    pub(crate) has_id: bool,
     /// The request, unless it needs a frame of its own. Its id is ignored.
     pub(crate) request: Option<&'a Request<'a>>,
     /// Appends its frame, given its id.
@@ -173,6 +175,8 @@ struct State {
     probed: u64,
     last_error: Option<Arc<Error>>,
     node: Option<NodeId>,
+    /// The node knows the commit. An older one would misread a request with an id.
+    takes_ids: bool,
     /// The node has signaled changes for a subscription.
     nudged: bool,
     /// Answers that came with the last batch.
@@ -218,6 +222,8 @@ pub(crate) enum SubmitError {
     Closed,
     /// The send buffer is full.
     Full,
+    /// The node cannot read the id of the request.
+    TakesNoId,
     /// The frame is longer than frames may be.
     TooLarge(String),
 }
@@ -263,7 +269,7 @@ impl Connection {
         due: u64,
         hash: Option<KeyHash>,
         waker: &Waker,
-        Outgoing { bytes, deadline, reply_by, request, encode }: Outgoing<'_, impl FnOnce(&mut BytesMut, u64)>,
+        Outgoing { bytes, deadline, reply_by, has_id, request, encode }: Outgoing<'_, impl FnOnce(&mut BytesMut, u64)>,
     ) -> Result<RequestId, SubmitError> {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -271,6 +277,7 @@ impl Connection {
             state.heard = now;
         }
         let request_id = match &mut state.phase {
+            Phase::Up(_) if has_id && !state.takes_ids => return Err(SubmitError::TakesNoId),
             Phase::Up(Wire::Quic(link, batch)) => {
                 if bytes > COUNTED_BYTES_MIN && link.queued_bytes() > QUEUED_BYTES_MAX {
                     return Err(SubmitError::Full);
@@ -410,7 +417,7 @@ impl Connection {
     }
 
     /// Marks the link as up, and wakes the parked requests.
-    pub(crate) fn establish(&self, wire: Wire, node: NodeId, now: u64) {
+    pub(crate) fn establish(&self, wire: Wire, (node, takes_ids): (NodeId, bool), now: u64) {
         let mut wakers = Vec::new();
         let mut state = self.lock();
         if let Phase::Closed = state.phase {
@@ -419,7 +426,7 @@ impl Connection {
         state.phase = Phase::Up(wire);
         self.unanswered.store(0, Ordering::Relaxed);
         (state.node, state.heard, state.last_error, state.dirty) = (Some(node), now, None, false);
-        state.unsent = 0;
+        (state.unsent, state.takes_ids) = (0, takes_ids);
         state.pending.release_parked(&mut wakers);
         drop(state);
         self.heard.store(now, Ordering::Relaxed);

@@ -15,7 +15,7 @@ use crate::net::runtime;
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use meshwork_core::{
-    features::BASELINE_STEP,
+    features::{BASELINE_STEP, Feature},
     id::ClusterId,
     time::Wall,
     wire::{
@@ -191,7 +191,8 @@ fn link_error(error: &LinkError) -> Error {
 
 async fn serve_remote(connection: &Arc<Connection>, parts: Established, welcome: Welcome, dialer: &Dialer) -> Error {
     let Established { link, mut small, mut bulk, .. } = parts;
-    connection.establish(Wire::Quic(link.clone(), BatchWriter::default()), welcome.node.node, dialer.clock.now());
+    let node = (welcome.node.node, welcome.node.features.known().has(Feature::Commit));
+    connection.establish(Wire::Quic(link.clone(), BatchWriter::default()), node, dialer.clock.now());
     dialer.time.set(welcome.wall);
     dialer.events.welcomed(&welcome);
     let cause = OnceLock::new();
@@ -304,7 +305,7 @@ async fn serve_local(connection: &Arc<Connection>, shard: u16, dialer: &Dialer, 
         }),
     );
     let mut node = local.node();
-    connection.establish(Wire::Local { sender, buffer: Default::default() }, node, dialer.clock.now());
+    connection.establish(Wire::Local { sender, buffer: Default::default() }, (node, true), dialer.clock.now());
     *failures = 0;
     let reading = async {
         let (mut taken, mut wakers) = (Vec::new(), Vec::new());

@@ -385,6 +385,7 @@ fn routing(wall: Wall) -> Routing {
         cluster: CLUSTER,
         has_slots: false,
         leased: Vec::new(),
+        exact: Vec::new(),
         layout: layout(1),
         members: [(node(0), place)].into(),
         wall: Some(wall),

@@ -190,6 +190,7 @@ fn routing(cluster: meshwork_core::id::ClusterId, addresses: &[SocketAddr]) -> R
         cluster,
         has_slots: false,
         leased: Vec::new(),
+        exact: Vec::new(),
         layout,
         members: addresses.iter().enumerate().map(place).collect::<BTreeMap<_, _>>(),
         wall: None,

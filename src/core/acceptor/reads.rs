@@ -1,7 +1,10 @@
 //! Answers the reads of other coordinators, and locks the local copy for their transactions.
 
 use crate::context::Context;
+use crate::context::open_writes::Shown;
+use crate::context::voters::commit_quorum;
 use crate::id::TransactionId;
+use crate::limits::BULK_BYTES_MIN;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::storage::LocalCopy;
@@ -35,6 +38,13 @@ pub(crate) fn on_read(
     let found = match admitted {
         Err(refusal) => Found::Refused(refusal),
         Ok(_) if decides && !gives_way(cx) => Found::Refused(Refusal::Undecided),
+        // A fallback's answer confirms that the other owners are no quorum (`coordinator::edits::minority`).
+        Ok(rules)
+            if state == ReplicaState::Fallback
+                && cx.owners_beside(from.node, &rules, key.hash).len() >= commit_quorum(&rules).into() =>
+        {
+            Found::Refused(Refusal::NotOwner)
+        }
         Ok(_)
             if state != ReplicaState::Fallback && lock.is_some_and(|lock| !cx.lock_for_peer(from.node, key, lock)) =>
         {
@@ -45,6 +55,13 @@ pub(crate) fn on_read(
                 true => cx.replica.read(&cx.hints, rules.slot, key).found,
                 false => cx.replica.read_version(&cx.hints, rules.slot, key),
             };
+            if let LocalCopy::Entry(entry) = &own
+                && let Some((write, _)) = cx.open_writes.unsettled(key.hash).filter(|it| it.1 == entry.version)
+            {
+                // The reply may pass the copy of a bulk value.
+                let shown = if entry.body.len() >= BULK_BYTES_MIN { Shown::ToClient } else { Shown::ToPeer };
+                cx.open_writes.note_shown(write, shown);
+            }
             match own {
                 LocalCopy::Entry(entry) if full => Found::Entry(entry),
                 LocalCopy::Entry(entry) => Found::Digest { version: entry.version },

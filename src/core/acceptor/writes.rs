@@ -138,7 +138,7 @@ pub(crate) fn send_stored_vote(
 }
 
 #[inline]
-fn send_vote(
+pub(super) fn send_vote(
     cx: &mut Context,
     to: PeerShard,
     id: u64,

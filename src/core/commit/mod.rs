@@ -278,6 +278,11 @@ impl Commit {
         self.replies.find(id)
     }
 
+    /// Whether a client's request may leave a record under this id.
+    pub(crate) fn admits_sender(&self, cx: &Context, id: RequestId) -> bool {
+        self.replies.admits(cx, id)
+    }
+
     /// A promise to a holder has ended, or the barrier has opened.
     pub(crate) fn on_promises_ended(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
         self.send_held_votes(cx, out);

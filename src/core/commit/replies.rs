@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 const SHARE: u64 = 32;
 /// A sender and a record each take at most this beside the reply.
 const BYTES_EACH: u64 = RECORD_BYTES / 2;
+/// The table admits one sender for so many bytes of its share. An idle one takes less than half of them.
+const SENDER_SHARE_BYTES: u64 = 8 * BYTES_EACH;
 
 #[derive(Debug, Default)]
 struct SenderRecords {
@@ -45,6 +47,11 @@ impl Replies {
         let sender = self.0.get(&id.sender)?;
         let reply = if id.number < sender.ended_below { &[][..] } else { sender.replies.get(&id.number)? };
         Some(ReplyRecord { id, reply })
+    }
+
+    /// Whether the records of a sender may be kept. Any number of clients may come, and each stays for minutes.
+    pub(super) fn admits(&self, cx: &Context, id: RequestId) -> bool {
+        self.0.contains_key(&id.sender) || (self.0.len() as u64) < cx.config.memory / SHARE / SENDER_SHARE_BYTES
     }
 
     /// Keeps the records of a committed attempt. Its intent has freed their memory.

@@ -12,6 +12,8 @@ pub(crate) enum Account {
     RequestReserve,
     /// The writes that wait for a send window.
     SendQueue,
+    /// The writes that this node relays as a fallback.
+    Relays,
     BatchLog,
     Regions,
     Leases,

@@ -2,9 +2,14 @@
 //!
 //! The coordinator fills it. A write normally finds its entry in the memtable, so `accept` leaves a copy here before a
 //! newer entry replaces it.
+//!
+//! A plain write is *unsettled* while its caller waits, because it may still get a second version. Reads wait for it
+//! here (`coordinator::read::own_writes`).
 
 use crate::id::KeyHash;
+use crate::origin::OperationId;
 use crate::value::{OwnedEntry, Version};
+use std::collections::BTreeMap;
 
 /// The number of lists. The low bits of a key's hash select its list, and most entries of peers find an empty one.
 const LISTS: usize = 1024;
@@ -18,8 +23,21 @@ struct OpenWrite {
     /// Its version, while a caller waits for its votes; otherwise `Version::ZERO`, which no entry has.
     awaited: Version,
     /// The version that it has replaced, if it is a plain write.
-    replaced: Option<Version>,
+    replaced: Version,
+    is_plain: bool,
     kept: Option<Box<OwnedEntry>>,
+    has_readers: bool,
+    shown: Shown,
+}
+
+/// Which reads have got a write while it was unsettled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Shown {
+    No,
+    /// A read of another node, after the copy on that link.
+    ToPeer,
+    /// A read that may have returned it without a second copy.
+    ToClient,
 }
 
 /// See the module.
@@ -27,6 +45,9 @@ struct OpenWrite {
 pub(crate) struct OpenWrites {
     heads: Box<[Option<u16>; LISTS]>,
     writes: Vec<OpenWrite>,
+    /// The reads that wait for the write at an index, and those whose write has settled.
+    readers: BTreeMap<u16, Vec<OperationId>>,
+    resumed: Vec<OperationId>,
 }
 
 #[inline]
@@ -45,7 +66,7 @@ impl OpenWrites {
     pub(crate) const BYTES_EACH: usize = size_of::<OpenWrite>();
 
     pub(super) fn new() -> Self {
-        Self { heads: Box::new([None; LISTS]), writes: Vec::new() }
+        Self { heads: Box::new([None; LISTS]), writes: Vec::new(), readers: BTreeMap::new(), resumed: Vec::new() }
     }
 
     /// Makes the indexes below `len` usable.
@@ -55,8 +76,11 @@ impl OpenWrites {
             hash: KeyHash(0),
             neighbours: [None; 2],
             awaited: Version::ZERO,
-            replaced: None,
+            replaced: Version::ZERO,
+            is_plain: false,
             kept: None,
+            has_readers: false,
+            shown: Shown::No,
         });
     }
 
@@ -68,8 +92,11 @@ impl OpenWrites {
             hash,
             neighbours: [None, next],
             awaited: awaited.unwrap_or(Version::ZERO),
-            replaced: None,
+            replaced: Version::ZERO,
+            is_plain: false,
             kept,
+            has_readers: false,
+            shown: Shown::No,
         };
         if let Some(next) = next {
             self.writes[usize::from(next)].neighbours[0] = Some(index);
@@ -79,7 +106,8 @@ impl OpenWrites {
     /// Notes the version that a plain write has replaced.
     #[inline]
     pub(crate) fn note_replaced(&mut self, index: u16, replaced: Option<Version>) {
-        self.writes[usize::from(index)].replaced = replaced;
+        let write = &mut self.writes[usize::from(index)];
+        (write.is_plain, write.replaced) = (replaced.is_some(), replaced.unwrap_or_default());
     }
 
     /// Whether all versions of a key above `older`, up to `held`, are unacknowledged plain writes.
@@ -87,9 +115,8 @@ impl OpenWrites {
     pub(crate) fn are_unanswered(&self, hash: KeyHash, older: Version, held: Version) -> bool {
         let writes = self.of(hash).map(|index| &self.writes[usize::from(index)]);
         // The newest write comes first, so one pass follows the chain.
-        let lowest = writes.fold(held, |version, write| match write.replaced {
-            Some(replaced) if write.awaited == version && version > older => replaced,
-            _ => version,
+        let lowest = writes.fold(held, |version, write| {
+            if write.is_plain && write.awaited == version && version > older { write.replaced } else { version }
         });
         lowest < older && older < held
     }
@@ -97,6 +124,7 @@ impl OpenWrites {
     /// Removes a write, and returns the bytes of its kept copy.
     #[inline]
     pub(crate) fn close(&mut self, index: u16) -> u64 {
+        self.resume_readers(index);
         let write = &mut self.writes[usize::from(index)];
         let ([before, next], hash, bytes) = (write.neighbours, write.hash, bytes_of(write.kept.take().as_deref()));
         match before {
@@ -113,6 +141,66 @@ impl OpenWrites {
     #[inline]
     pub(crate) fn on_answered(&mut self, index: u16) {
         self.writes[usize::from(index)].awaited = Version::ZERO;
+        self.resume_readers(index);
+    }
+
+    /// The index and the version of the newest write of a key with a waiting caller, if that is a plain write.
+    #[inline]
+    pub(crate) fn unsettled(&self, hash: KeyHash) -> Option<(u16, Version)> {
+        let mut writes = self.of(hash).map(|index| (index, &self.writes[usize::from(index)]));
+        let (index, write) = writes.find(|(_, write)| write.awaited != Version::ZERO)?;
+        write.is_plain.then_some((index, write.awaited))
+    }
+
+    /// Whether `unsettled` has this version.
+    #[inline]
+    pub(crate) fn is_unsettled(&self, hash: KeyHash, version: Version) -> bool {
+        self.may_have(hash) && self.unsettled(hash).is_some_and(|(_, awaited)| awaited == version)
+    }
+
+    /// A read gets an unsettled write.
+    pub(crate) fn note_shown(&mut self, index: u16, shown: Shown) {
+        let write = &mut self.writes[usize::from(index)];
+        write.shown = write.shown.max(shown);
+    }
+
+    /// See `Shown`.
+    pub(crate) fn shown(&self, index: u16) -> Shown {
+        self.writes[usize::from(index)].shown
+    }
+
+    /// Makes reads wait until a write has settled.
+    pub(crate) fn add_readers(&mut self, index: u16, reads: impl IntoIterator<Item = OperationId>) {
+        for read in reads {
+            self.writes[usize::from(index)].has_readers = true;
+            self.readers.entry(index).or_default().push(read);
+        }
+    }
+
+    /// Takes the reads that wait for a write.
+    #[cold]
+    pub(crate) fn take_readers(&mut self, index: u16) -> Vec<OperationId> {
+        self.writes[usize::from(index)].has_readers = false;
+        self.readers.remove(&index).unwrap_or_default()
+    }
+
+    #[inline]
+    fn resume_readers(&mut self, index: u16) {
+        if self.writes[usize::from(index)].has_readers {
+            let readers = self.take_readers(index);
+            self.resumed.extend(readers);
+        }
+    }
+
+    /// Whether `take_resumed` has any reads.
+    #[inline]
+    pub(crate) fn has_resumed(&self) -> bool {
+        !self.resumed.is_empty()
+    }
+
+    /// Takes the reads whose write has settled.
+    pub(crate) fn take_resumed(&mut self) -> Vec<OperationId> {
+        std::mem::take(&mut self.resumed)
     }
 
     /// Whether a write of a key with this hash may be in flight. There are no false negatives.

@@ -1,7 +1,7 @@
 //! Finds the owners of a key in the current view, and says which members can be asked.
 
 use super::Context;
-use crate::id::{NodeId, PartitionId};
+use crate::id::{KeyHash, NodeId, PartitionId};
 use crate::limits::COPIES_MAX;
 use crate::origin::PeerShard;
 use crate::owners::is_up;
@@ -10,6 +10,7 @@ use crate::ring::LayoutName;
 use crate::time::Mono;
 use crate::view::View;
 use crate::wire::peer::Header;
+use smallvec::SmallVec;
 
 /// What every request needs of a view, computed once for it.
 #[derive(Clone, Copy, Debug)]
@@ -154,6 +155,14 @@ impl Context {
     /// Whether `member` is alive and its breaker is closed. A request that skipped it may then still ask it.
     pub(crate) fn is_back(&self, member: u16) -> bool {
         is_up(&self.view, member) && self.peers.is_closed(member)
+    }
+
+    /// The owners of a key that are up, other than `sender`. It lists none without R + W > N.
+    pub(crate) fn owners_beside(&self, sender: NodeId, rules: &NamespaceRules, hash: KeyHash) -> SmallVec<u16, 3> {
+        let owners = self.view.owners(hash.partition(self.config.partitions), rules.n).0;
+        let is_listed =
+            |owner: &u16| is_up(&self.view, *owner) && self.view.members[usize::from(*owner)].node != sender;
+        owners.iter().copied().filter(|owner| rules.r + rules.w > rules.n && is_listed(owner)).collect()
     }
 
     /// The header of a request to a peer.

@@ -15,11 +15,13 @@
 //! time has caught up.
 //!
 //! A node never starts at a time before the newest version in its store, or later writes would lose to that entry. It
-//! starts at that version if its peers can follow, and otherwise waits until their time has reached it.
+//! starts at that version if its peers can follow, and otherwise waits until their time has reached it. A
+//! restarted node also waits until the time has passed the other versions of its earlier process. If it stamped ahead
+//! instead, all nodes would follow, and expire their entries early.
 
 use super::peer_clocks::{ClockReport, OffsetRange, PeerClocks, Trust};
 use crate::{
-    clock::{ABOVE_EARLIER, Clock, MeshTime, offset_of},
+    clock::{Clock, MeshTime, offset_of},
     id::NodeId,
     limits::{CLOCK_FENCE, CLOCK_JUMP, CLOCK_OFFSET_MAX},
     time::{Mono, Now, Wall},
@@ -34,6 +36,8 @@ const WAIT: Duration = Duration::from_secs(10);
 /// A pong that a newer ping has overtaken gives no sample. If its sender has a time, a starting node waits this long
 /// for the next one. The machines' clocks may be far behind that time.
 const OFFER_WAIT: Duration = Duration::from_secs(1);
+/// How far ahead of mesh time the versions of an earlier process can be.
+const EARLIER_AHEAD: Duration = CLOCK_OFFSET_MAX.checked_div(2).expect("two is not zero");
 /// Differences up to this many milliseconds are ignored, because the clocks of machines drift by as much.
 const TOLERANCE: i64 = 20;
 /// The node follows a peer that is up to this many milliseconds ahead. That peer keeps serving, and little expires
@@ -89,6 +93,9 @@ pub struct ClockWatch {
     /// How far this node's time or its store is ahead of the peers' time, and when that fence was last reported.
     ahead: Option<(i64, Mono)>,
     floor: Hlc,
+    /// When the first time that this node has found is above the versions of its earlier process.
+    passed_at: Option<Mono>,
+    observed_at: Mono,
     /// The time of the newest version in the store.
     newest_stored: Wall,
     incarnation: Hlc,
@@ -194,7 +201,7 @@ impl ClockWatch {
             // The bound on disk encodes the old offset between mesh time and this clock, so store a new one.
             self.requested = Hlc::default();
         }
-        self.machine = Some(machine);
+        (self.machine, self.observed_at) = (Some(machine), now.mono);
         let next = match self.time {
             Some(time) => self.steer(time, machine, presence.members, now.mono),
             None => self.begin(machine, presence, now),
@@ -219,7 +226,7 @@ impl ClockWatch {
         // The earlier process may have run until its next bound was due. A clock that was set back cannot tell.
         let is_set_back = count != CLEAN_STOP && machine + SET_BACK_MIN < stored_at;
         let least = if is_set_back { self.floor.wall() - BOUND_LEFT_MIN } else { machine.max(stored_at) };
-        least.max(self.newest_stored - ABOVE_EARLIER)
+        least.max(self.newest_stored - EARLIER_AHEAD)
     }
 
     /// Chooses the first mesh time of a starting node.
@@ -250,7 +257,12 @@ impl ClockWatch {
                 return None;
             }
         };
-        let stored = offset_of(Now { wall: self.newest_stored - ABOVE_EARLIER, ..at });
+        let passed = offset_of(Now { wall: self.floor.wall(), ..at }).saturating_sub(time).saturating_add(1);
+        let passed = Duration::from_millis(passed.try_into().unwrap_or(0)).min(EARLIER_AHEAD);
+        if now < *self.passed_at.get_or_insert(now + passed) {
+            return None;
+        }
+        let stored = offset_of(Now { wall: self.newest_stored + Duration::from_millis(1), ..at });
         let lacks = stored.saturating_sub(time);
         // A node that has begun to wait does so to the end. Otherwise it would take the mesh's time ahead.
         let step_max = if self.ahead.is_some() { 0 } else { CATCH_UP };
@@ -327,6 +339,11 @@ impl ClockWatch {
         let known: Vec<(Trust, OffsetRange)> = report.chain(own).filter(|(trust, _)| *trust > Trust::None).collect();
         let most = known.iter().map(|(trust, _)| *trust).max();
         known.into_iter().filter(|(trust, _)| Some(*trust) == most).map(|(_, time)| time).collect()
+    }
+
+    /// When `observe` is due before the next tick.
+    pub fn next_due(&self) -> Option<Mono> {
+        self.passed_at.filter(|at| self.time.is_none() && self.observed_at < *at)
     }
 
     /// Why this node must not stamp now; `None`: it may.

@@ -9,8 +9,10 @@ use super::replicated::Replicated;
 use super::vote_state::VoteState;
 use crate::{
     config::{NEVER_BOOTSTRAP, NodeConfig, WhenCutOff},
+    features::Feature,
     id::{KeyHasher, NamespaceId, NodeId},
     membership::{Health, Membership},
+    namespace::Namespace,
     outbox::ShardReport,
     ring::{Ring, RoleState},
     stats::ShardStats,
@@ -385,18 +387,18 @@ impl NodeFacts<'_> {
                 && !self.slow_nodes.is_passed_over(member.node);
             Some((member.node, NodeLocation { address, shards, zone: member.zone.clone(), up }))
         };
+        let namespaces = |holds: &dyn Fn(&Namespace) -> bool| {
+            self.replicated.namespaces().iter().filter(|(_, it)| holds(it)).map(|(id, _)| id).collect()
+        };
+        let has_commit =
+            layout.members.len() > 1 && layout.members.iter().all(|it| self.features_of(it.node).has(Feature::Commit));
         Some(Routing {
             cluster: self.config.plain_cluster,
             has_slots: self.config.cluster.id.slot_partitions().is_some(),
             layout: layout.clone(),
             members: layout.members.iter().filter_map(place).collect(),
-            leased: self
-                .replicated
-                .namespaces()
-                .iter()
-                .filter(|(_, it)| it.has_leased_reads())
-                .map(|it| it.0)
-                .collect(),
+            leased: namespaces(&Namespace::has_leased_reads),
+            exact: namespaces(&|it| has_commit && it.n > 1 && it.is_exact()),
             wall: None,
         })
     }

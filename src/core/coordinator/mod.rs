@@ -217,6 +217,11 @@ impl Coordinator {
                 (Some(Operation::Write(write)), TimerKind::Timeout) => {
                     let next = write.on_timeout(cx, id, out);
                     self.continue_write(cx, id, next, out);
+                    // No timer is left to wait for a lease.
+                    if let Some(Operation::Write(write)) = self.requests.get_mut(id) {
+                        let next = write.fail(cx, Status::Unknown, None, true, out);
+                        self.continue_write(cx, id, next, out);
+                    }
                 }
                 (Some(Operation::Forwarded(forwarded)), TimerKind::SoftTimeout) => {
                     // A request that may leave its owner gets this timer again, for a peer that falls silent later.
@@ -278,6 +283,7 @@ impl Coordinator {
                 self.continue_read(cx, id, next, out);
             }
             Some(Operation::Write(write)) => {
+                write.votes.on_link_lost(member);
                 let next = write.record(cx, id, member, WriteResponse::Lost, out);
                 self.continue_write(cx, id, next, out);
             }

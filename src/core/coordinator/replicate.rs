@@ -314,6 +314,7 @@ impl Coordinator {
             Ok(held) => held,
             Err(next) => return self.continue_write(cx, id, next, out),
         };
+        let readers = if held.is_some() { cx.open_writes.take_readers(id.index()) } else { Vec::new() };
         let Some(Operation::Write(mut write)) = self.requests.take(cx, id) else { return };
         let Some(held) = held else {
             write.unpin(cx);
@@ -332,6 +333,9 @@ impl Coordinator {
         let (id, Operation::Write(write)) = self.requests.park(cx, Operation::Write(write), None) else {
             unreachable!()
         };
+        // The copy may hold acknowledged writes just below this version.
+        cx.open_writes.note_replaced(id.index(), Some(write.version));
+        cx.open_writes.add_readers(id.index(), readers);
         write.await_disk(cx, id, ticket);
         let (header, targets) = (cx.header(write.task.deadline), &write.votes.targets);
         for at in (0..targets.len()).filter(|at| targets.answer(*at) == WriteResponse::Pending && Some(*at) != own) {

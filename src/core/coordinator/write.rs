@@ -15,6 +15,7 @@ use super::reply::{answer_failure, deliver_written};
 use super::request::{Refused, RequestKey, Task, refused};
 use super::small_write::Acks;
 use super::write_quorum::{Outcome, Verdict, WriteQuorum, WriteResponse};
+use crate::context::open_writes::Shown;
 use crate::context::routes::Route;
 use crate::context::{Context, Event};
 use crate::durable::Durability;
@@ -35,8 +36,9 @@ use crate::wire::peer::{Refusal, ReplicaState, Replicated};
 
 /// The error for a write that too few owners have memory for.
 pub(super) const OWNERS_FULL: &str = "too few owners of the key have room, and nothing may be evicted";
-/// The error for a write that this node's disk cannot take.
 const ALONE_SINCE_START: &str = "this node has reached no other member since its start: ask another node";
+const OVERTAKEN: &str = "a concurrent write of the key may have come first: read the key to see which one has won";
+/// The error for a write that this node's disk cannot take.
 pub(super) const DISK_BEHIND: &str = "this node's disk is full, failing or far behind (its `meshwork status` says which), and the namespace asks for its log";
 
 /// When a write expires, before its version is known.
@@ -467,6 +469,13 @@ impl Write {
         if self.task.origin != Origin::Nobody {
             match self.verdict(&cx.view) {
                 Verdict::Wait => return WriteStep::Wait,
+                Verdict::Restamp if self.may_be_read(cx, id) => {
+                    if !self.votes.is_concurrent() {
+                        return self.fail(cx, Status::Unknown, Some(OVERTAKEN), true, out);
+                    }
+                    self.votes.give_up();
+                    return self.advance(cx, id, out);
+                }
                 Verdict::Restamp => return self.next_version(cx, id),
                 Verdict::Done(_) if self.is_outdated(cx) && !self.votes.has_lost() => return self.next_version(cx, id),
                 Verdict::Short { have } => return self.on_short(cx, id, have, out),
@@ -482,6 +491,17 @@ impl Write {
             }
         }
         if self.votes.is_waiting() { WriteStep::Wait } else { WriteStep::End }
+    }
+
+    /// Whether a read may have shown this superseded write, so that a second version could undo a later write.
+    #[cold]
+    fn may_be_read(&self, cx: &Context, id: OperationId) -> bool {
+        let is_shown = match cx.open_writes.shown(id.index()) {
+            Shown::No => false,
+            Shown::ToPeer => !self.votes.is_superseded_everywhere(),
+            Shown::ToClient => true,
+        };
+        (is_shown || self.votes.has_silent_owner()) && !self.task.subject.conditional && !self.delays_restamp(cx, id)
     }
 
     /// The step of a write that needs a new version.
@@ -562,11 +582,7 @@ impl Write {
             }
         }
         if self.task.origin != Origin::Nobody && matches!(self.votes.verdict(), Verdict::Done(_)) {
-            let next = self.advance(cx, id, out);
-            // No timer is left to wait for a lease.
-            if next != WriteStep::Wait || !self.waits_for_holders(cx) {
-                return next;
-            }
+            return self.advance(cx, id, out);
         }
         // The replicas that were silent may still apply it.
         self.fail(cx, Status::Unknown, None, true, out)
@@ -653,6 +669,7 @@ pub(super) fn answer_written(
         warming: outcome.warming,
         stale: false,
         superseded: outcome.superseded,
+        cut_off: false,
     };
     match task.origin {
         Origin::Turn(hash) => cx.emit(Event::Stored(hash, Ok(worth))),

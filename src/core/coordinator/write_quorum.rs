@@ -98,6 +98,8 @@ pub(crate) struct WriteQuorum {
     silent: u8,
     /// A newer write has replaced this one at the coordinator, and is sent in its place.
     lost: bool,
+    /// The link to an owner was lost before its response.
+    has_lost_owner: bool,
     /// A member that left the layouts may hold the write.
     gone: bool,
     /// A bit for each pending member that has said that it pulls a large collection first.
@@ -128,6 +130,7 @@ impl WriteQuorum {
             concurrent: 0,
             silent: 0,
             lost: false,
+            has_lost_owner: false,
             gone: false,
             pulling: 0,
             locked: 0,
@@ -206,18 +209,37 @@ impl WriteQuorum {
         self.concurrent += u8::from(is_open && state == ReplicaState::Ready && self.targets.is_reader(position));
     }
 
-    /// Whether the write loses to the newer ones, in place of a new version. It has so many `votes`.
-    ///
-    /// A majority has no acknowledged write above it, so the newer ones are concurrent. They may have read it, and a
-    /// new version would undo them. If all owners have answered, the order of the links rules that out.
-    fn may_lose(&self, votes: u8) -> bool {
-        let owners = &self.targets.answers()[..self.targets.owners()];
+    /// Whether a majority has no acknowledged write above this one. The newer ones are then concurrent.
+    pub(crate) fn is_concurrent(&self) -> bool {
+        let has_voted =
+            |at: &usize| matches!(self.targets.answer(*at), WriteResponse::Applied(it) if self.eligible(*at, it));
+        let votes = (0..self.targets.owners()).filter(has_voted).count() + usize::from(self.concurrent);
+        let need = usize::from(self.need);
+        self.concurrent > 0 && self.need_in_other == 0 && votes >= need && votes + need > self.targets.owners()
+    }
+
+    /// Whether the write loses to concurrent ones, in place of a new version. They may have read it, and a new version
+    /// would undo them. If all owners have answered, the order of the links rules that out.
+    fn may_lose(&self) -> bool {
         let has_answered = |it: &WriteResponse| matches!(it, WriteResponse::Applied(_) | WriteResponse::Superseded(_));
-        self.concurrent > 0
-            && self.need_in_other == 0
-            && votes + self.concurrent >= self.need
-            && usize::from(votes + self.concurrent + self.need) > owners.len()
-            && !owners.iter().all(has_answered)
+        self.is_concurrent() && !self.targets.answers()[..self.targets.owners()].iter().all(has_answered)
+    }
+
+    /// Whether all owners but one had a newer version. Their reads have then returned that.
+    pub(crate) fn is_superseded_everywhere(&self) -> bool {
+        let owners = &self.targets.answers()[..self.targets.owners()];
+        owners.iter().filter(|it| !matches!(it, WriteResponse::Superseded(_))).count() <= 1
+    }
+
+    /// The link to `member` is lost. Call it before `record`.
+    pub(crate) fn on_link_lost(&mut self, member: u16) {
+        let at = self.targets.position(member).filter(|at| self.targets.is_reader(*at));
+        self.has_lost_owner |= at.is_some_and(|at| self.is_silent(at));
+    }
+
+    /// Whether an owner may have applied this version, and shown it to a read, without a response.
+    pub(crate) fn has_silent_owner(&self) -> bool {
+        self.has_lost_owner || (0..self.targets.owners()).any(|at| self.targets.is_reader(at) && self.is_silent(at))
     }
 
     /// The member at `position` votes after a pull. It does not count as silent, and only a waiting caller waits for
@@ -474,7 +496,7 @@ impl WriteQuorum {
                 return Verdict::Wait;
             }
             let newer = newer_here || newer_in_other;
-            if newer && self.restamps_left > 0 && !self.may_lose(votes) {
+            if newer && self.restamps_left > 0 && !self.may_lose() {
                 return Verdict::Restamp;
             }
             if enough_in_other {

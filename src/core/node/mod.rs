@@ -329,7 +329,15 @@ impl Node {
         if self.permanent_fence.is_some() {
             return None;
         }
-        [Some(self.tick_at), self.membership.poll_timeout(), self.state_sync.poll_timeout()].into_iter().flatten().min()
+        [
+            Some(self.tick_at),
+            self.membership.poll_timeout(),
+            self.state_sync.poll_timeout(),
+            self.clock_watch.next_due(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Whether all shards have reported, and `holds` is true of each report.

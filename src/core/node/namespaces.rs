@@ -7,7 +7,6 @@
 
 use super::Node;
 use crate::{
-    clock::ABOVE_EARLIER,
     features::Feature,
     id::NamespaceId,
     limits::VALUE_BYTES_DEFAULT,
@@ -138,12 +137,7 @@ impl Node {
     /// A reading above every version that a shard of any node has made so far. Each shard has a clock of its own.
     fn above_all_versions(&mut self, now: Now) -> Hlc {
         let wall = self.clock.wall(now);
-        // A node that restarts from disk stamps ahead of the time, but not beyond its incarnation.
-        let features = self.replicated.features();
-        let incarnations = self.view.members.iter().filter_map(|member| features.announced(member.node));
-        let restarted =
-            incarnations.map(|it| it.incarnation.wall()).max().unwrap_or_default().min(wall + ABOVE_EARLIER);
-        let fastest = restarted.max(wall + self.clock_watch.behind(now.mono));
+        let fastest = wall + self.clock_watch.behind(now.mono);
         // An earlier flush has raised the shards' clocks to its timestamp, and they have counted on from there.
         let marks = self.replicated.namespaces().all().map(|known| known.newest_mark());
         self.clock.raise(marks.max().unwrap_or_default(), now);

@@ -24,7 +24,7 @@ mod waiters;
 
 pub use crate::coordinator::BatchHits;
 
-use crate::acceptor::{ReadRequest, SentEntry};
+use crate::acceptor::{ReadRequest, Relays, SentEntry};
 use crate::anti_entropy::AntiEntropy;
 use crate::commit::Commit;
 use crate::config::ShardConfig;
@@ -62,6 +62,7 @@ const SLICE_EVERY: Duration = Duration::from_micros(600);
 pub struct Shard {
     cx: Context,
     coordinator: Coordinator,
+    relays: Relays,
     handoff: Handoff,
     anti_entropy: AntiEntropy,
     part_sender: PartSender,
@@ -83,6 +84,7 @@ impl Shard {
         let mut cx = Context::new(config);
         let mut shard = Self {
             coordinator: Coordinator::new(&mut cx),
+            relays: Relays::default(),
             handoff: Handoff::default(),
             anti_entropy: AntiEntropy::new(&cx.config),
             part_sender: PartSender::default(),
@@ -215,11 +217,10 @@ impl Shard {
         let cx = &mut self.cx;
         match *message {
             PeerMessage::Replicate { id, ref header, ref key, ref entry, fallback_for, kind } => {
-                acceptor::on_entry(
-                    cx,
-                    &SentEntry { from, id, header, key, entry, fallback_for, kind, attempt: None },
-                    out,
-                );
+                let sent = &SentEntry { from, id, header, key, entry, fallback_for, kind, attempt: None };
+                if !fallback_for.is_some_and(|owner| self.relays.begin(cx, sent, owner, out)) {
+                    acceptor::on_entry(cx, sent, out);
+                }
             }
             PeerMessage::Read { id, header, key, full, decides, .. } => {
                 self.on_read(&ReadRequest { from, id, header, key, full, decides, lock: None }, out);
@@ -302,7 +303,9 @@ impl Shard {
                 self.with_links(out, |links, host| links.on_vote(host, from.node, id, outcome));
             }
             PeerMessage::Replicated { id, hlc, ref outcome, .. } => {
-                if !self.handback.on_vote(from.node, id, outcome) {
+                if !self.relays.on_vote(cx, (from.node, id), *outcome, out)
+                    && !self.handback.on_vote(from.node, id, outcome)
+                {
                     self.handoff.on_vote(cx, from.node, id, hlc, outcome);
                 }
             }
@@ -450,6 +453,9 @@ impl Shard {
         if self.coordinator.has_ready_turns(&self.cx) {
             self.run_turns(out);
         }
+        if self.cx.open_writes.has_resumed() {
+            self.coordinator.resume_readers(&mut self.cx, out);
+        }
         if let Some(trees) = self.cx.replica.take_filled() {
             trees.into_iter().for_each(|tree| self.anti_entropy.on_filled(tree));
             self.after_background(out);
@@ -510,6 +516,7 @@ impl Shard {
             self.end_lease_terms(out);
         }
         self.coordinator.on_timeout(&mut self.cx, out);
+        self.relays.on_timeout(&mut self.cx, out);
         self.deliver_events(out);
         self.on_loads_due(out);
         self.cx.expire_locks();
@@ -583,6 +590,7 @@ impl Shard {
     pub fn poll_timeout(&self) -> Option<Mono> {
         let queues = [
             self.coordinator.next_due(),
+            self.relays.next_due(),
             self.cx.windows.next_due(),
             self.cx.locks.next_due(),
             self.cx.leases.next_due(),

@@ -212,6 +212,7 @@ fn a_write_below_what_was_evicted_is_stamped_again() {
         let mut rig = evicted_at_a(others);
         rig.cut(B, A);
         rig.cut(B, C);
+        rig.believe_down(C, B, true);
         let answer = rig.call(C, &put("v3"));
         assert_written(&answer);
         assert_eq!(rig.stats(C).restamps, 1, "A remembers v2, though it holds nothing: {:?}", rig.stats(A));

@@ -394,12 +394,14 @@ pub struct QuorumInfo {
     pub stale: bool,
     /// The write was applied, but a replica already held a newer version.
     pub superseded: bool,
+    /// A sloppy read has missed a quorum of owners, and no fallback has confirmed that they are down.
+    pub cut_off: bool,
 }
 
 impl QuorumInfo {
     #[inline]
     pub(super) fn pack(self) -> u64 {
-        let flags = [self.sloppy, self.degraded, self.warming, self.stale, self.superseded];
+        let flags = [self.sloppy, self.degraded, self.warming, self.stale, self.superseded, self.cut_off];
         let bits = flags.iter().enumerate().map(|(bit, set)| u64::from(*set) << bit).sum::<u64>();
         u64::from(self.acks) << 16 | u64::from(self.fallbacks) << 8 | bits
     }
@@ -417,6 +419,7 @@ impl QuorumInfo {
             warming: flag(2),
             stale: flag(3),
             superseded: flag(4),
+            cut_off: flag(5),
         }
     }
 }

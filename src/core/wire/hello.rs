@@ -101,6 +101,9 @@ pub struct Routing {
     /// The namespaces with leased reads. One owner answers those, so a client gains nothing by asking two.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leased: Vec<NamespaceId>,
+    /// The namespaces whose edits use the commit. A client may give them an id, and retry them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exact: Vec<NamespaceId>,
     /// The mesh's time when this was sent; `None` in a `Welcome`, which has its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall: Option<Wall>,

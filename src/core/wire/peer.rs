@@ -630,7 +630,7 @@ impl<'a> PeerMessage<'a> {
             Self::Replicated { id, hlc, state, outcome } => {
                 let fields = match outcome {
                     Replicated::Applied => 3,
-                    Replicated::Superseded { is_concurrent, .. } => 6 + u32::from(*is_concurrent),
+                    Replicated::Superseded { .. } => 7,
                     Replicated::Refused(_) => 4,
                 };
                 let mut encoder = Encoder::start(out, FrameType::Replicated, *id, fields);
@@ -638,8 +638,7 @@ impl<'a> PeerMessage<'a> {
                 match outcome {
                     Replicated::Applied => encoder.uint(0),
                     Replicated::Superseded { version, hold_until, is_concurrent } => {
-                        let encoder = encoder.uint(1).version(*version).time(*hold_until);
-                        if *is_concurrent { encoder.uint(1) } else { encoder }
+                        encoder.uint(1).version(*version).time(*hold_until).uint((*is_concurrent).into())
                     }
                     Replicated::Refused(refusal) => encoder.uint(2).uint(refusal.code()),
                 };

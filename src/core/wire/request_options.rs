@@ -47,7 +47,7 @@ pub struct RequestOptions {
     /// The client runs in the process of the node that it asks. That node reads directly for it, adds its own vote to a
     /// conditional write that it forwards, and takes `PeerMessage::Decided`.
     pub embedded: bool,
-    /// The id of an edit that its sender may retry. Only a node sets it, for nodes that know the commit.
+    /// The id of an edit that its sender may retry. Only nodes that know the commit may get it.
     pub id: Option<RequestId>,
 }
 

@@ -146,6 +146,7 @@ impl<'a> Draw<'a> {
             warming: flag(),
             stale: flag(),
             superseded: flag(),
+            cut_off: flag(),
         };
         let worth = QuorumInfo { epoch: self.number(), ..worth };
         let version = self.version();

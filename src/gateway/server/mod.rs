@@ -88,7 +88,7 @@ impl Gateway {
         let address = listener.local_addr().map_err(failed)?;
         // Redis has no limit on commands in flight. Calls above the client's limit therefore queue until the command
         // timeout.
-        let profile = Profile::default().deadline(COMMAND_TIMEOUT).retries(10).queue(true).relay_edits();
+        let profile = Profile::default().deadline(COMMAND_TIMEOUT).retries(10).queue(true).for_redis_port();
         let profile = profile
             .metered_deadline(Duration::from_millis(METERED_WRITE_MS.into()))
             .edit_reply_timeout(Duration::from_millis(WRITE_REPLY_MS.into()));

@@ -145,7 +145,7 @@ fn memory_of(sizes: &mut Sizes<'_>, request: &Request) -> usize {
 /// Runs one command on keys.
 pub(super) async fn run_command(ctx: &Context<'_>, (command, arguments): &Request) -> Reply {
     let Handler::Key(handler) = command.handler else { unreachable!("only commands on keys come here") };
-    // A Redis client cannot see that a reply is sloppy. A write stays available, even if it reads first.
+    // A Redis client cannot see that a reply is sloppy. A write may read first without R votes, unless it is cut off.
     let reader = (!command.writes).then(|| ctx.namespace.with_read_quorum());
     let ctx = &Context { namespace: reader.as_ref().unwrap_or(ctx.namespace), ..*ctx };
     if !command.writes && command.needs_version_check(arguments) {

@@ -1,5 +1,6 @@
 //! The Rust client against running nodes.
 
 mod calls;
+mod faults;
 mod replicas;
 mod watch;

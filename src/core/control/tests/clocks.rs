@@ -3,7 +3,6 @@
 
 use super::cases;
 use crate::{
-    clock::ABOVE_EARLIER,
     config::NodeConfig,
     id::NodeId,
     outbox::NodeEvent,
@@ -268,12 +267,24 @@ fn a_mesh_starts_above_its_stored_versions_after_any_step_back() {
             let nodes: Vec<Index> = configs.into_iter().map(|config| rig.start_off_by(config, -step)).collect();
             rig.restore(nodes[0], newest);
             assert!(rig.run_until(seconds(60), |rig| all_serve(rig, &nodes)).is_some());
-            let first = rig.wall(nodes[0]) + ABOVE_EARLIER;
+            let first = rig.wall(nodes[0]);
             assert!(first >= newest.wall(), "{count}, {running}, {step}: {first:?} after {newest:?}");
             rig.run(seconds(2));
             assert!(all_serve(&rig, &nodes) && spread(&rig, &nodes) <= 40, "{count}, {running}, {step}");
         }
     }
+}
+
+#[test]
+fn a_node_that_has_crashed_takes_the_time_only_after_its_earlier_versions() {
+    let mut rig = ControlRig::new(14);
+    let nodes = mesh(&mut rig, &[0; 3]);
+    let config = rig.config_from_disk(nodes[2]);
+    rig.kill(nodes[2]);
+    let (began, again) = (rig.now(), rig.start(config));
+    assert!(rig.run_until(seconds(10), |rig| rig.view(again).time.is_some()).is_some());
+    assert!(rig.now().since(began) >= Duration::from_millis(250));
+    assert!(spread(&rig, &[nodes[0], again]) <= 40);
 }
 
 #[test]
@@ -291,7 +302,7 @@ fn a_node_whose_store_is_far_ahead_waits_for_the_time_of_the_mesh() {
     assert!(matches!(view.fence, Some(Fence::ClockOffset(_))) && view.time.is_none(), "{:?}", view.fence);
     assert!(off(&rig, nodes[0]).abs() <= 240);
     assert!(rig.run_until(seconds(40), |rig| all_serve(rig, &[again])).is_some());
-    assert!(rig.wall(again) + ABOVE_EARLIER >= newest.wall() && off(&rig, nodes[0]).abs() <= 240);
+    assert!(rig.wall(again) >= newest.wall() && off(&rig, nodes[0]).abs() <= 240);
 }
 
 #[test]

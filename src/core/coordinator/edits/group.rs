@@ -25,7 +25,7 @@ use crate::replica::{NamespaceRules, apply_deltas};
 use crate::storage::{Full, is_flushed};
 use crate::value::large::{Large, has_deltas};
 use crate::value::{Entry, OwnedEntry, Version};
-use crate::wire::client::{QuorumInfo, Reply, Status};
+use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::commit::{ReplyRecord, Role};
 use crate::wire::frame::Decoder;
 use bytes::BytesMut;
@@ -171,16 +171,20 @@ pub(super) fn needs_copies(cx: &Context, subject: &RequestKey) -> bool {
     cx.view.other_layout.is_some() || cx.replica.rules(subject.namespace).is_some_and(needs)
 }
 
-/// Answers a request with the reply of its earlier attempt. `worth` has the votes of a write since then.
+/// Answers a request with the reply of its earlier attempt. `copies` has the votes and the version of a write since then.
 pub(super) fn repeat_reply(
     cx: &mut Context,
     origin: Origin,
     reply: &[u8],
-    worth: Option<QuorumInfo>,
+    copies: Option<(QuorumInfo, Version)>,
     out: &mut dyn ShardOutbox,
 ) {
     match Decoder::start(reply).and_then(|(_, id, mut decoder)| Reply::decode(id, &mut decoder)) {
-        Ok(reply) => deliver(origin, Reply { worth: worth.unwrap_or(reply.worth), ..reply }, out),
+        Ok(reply) => {
+            let is_of = |held| matches!(reply.body, ReplyBody::Written { version } | ReplyBody::Value { version, .. } if version == held);
+            let worth = copies.map(|(it, held)| QuorumInfo { superseded: it.superseded || !is_of(held), ..it });
+            deliver(origin, Reply { worth: worth.unwrap_or(reply.worth), ..reply }, out);
+        }
         Err(_) => answer_failure(cx, origin, Status::Unknown, None, true, out),
     }
 }

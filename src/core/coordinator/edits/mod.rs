@@ -5,6 +5,7 @@
 //!
 //! - this file: the turns, and what each does next
 //! - `routing`: which requests use the commit, and which node proposes them
+//! - `minority`: when an edit may run without the commit
 //! - `group`: runs the edits, and proposes their effect
 //! - `outcome`: writes a committed effect and replies, or goes on after an abort
 //! - `retries`: repeats a forwarded edit at another owner
@@ -16,12 +17,14 @@
 //! - An edit gets an error without `maybe_applied` only while no attempt with it is open.
 
 mod group;
+mod minority;
 mod outcome;
 mod part_keys;
 mod parts;
 mod retries;
 mod routing;
 
+pub(super) use minority::{check_alone, is_cut_off};
 pub(super) use outcome::without_commit;
 pub(super) use routing::{Standing, knows_commit, part_copies};
 
@@ -194,6 +197,10 @@ impl Coordinator {
         let (hash, bytes) =
             (task.subject.hash, EDIT_BYTES + (task.subject.key.len() + write.change.payload_bytes()) as u64);
         cx.ledger.post(Account::RequestReserve, 0);
+        let of_client = task.subject.options.id.filter(|_| matches!(task.origin, Origin::Caller(_)));
+        if of_client.is_some_and(|id| !self.edits.commit.admits_sender(cx, id)) {
+            return Err(without_commit());
+        }
         if !cx.may_buffer(bytes) {
             return Err(refused(Status::Overloaded { retry_after_ms: 20 }, "too many requests are in flight here"));
         }

@@ -27,7 +27,7 @@ use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
 use crate::transaction::step::{PartRecord, PartRefusal, PartRequest, PartStep, Step};
-use crate::value::Entry;
+use crate::value::{Entry, Version};
 use crate::wire::client::{Condition, Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status};
 use crate::wire::commit::{Objection, ReplyRecord, RequestId, Role};
 use crate::wire::peer::{KeyRef, PeerMessage};
@@ -46,8 +46,8 @@ enum Awaited {
     Disks(RequestId),
     /// A quorum has stored the effects, on disk if the namespace is durable.
     Storage,
-    /// The same for the effect of an edit, which has this encoded reply.
-    Copies(Box<[u8]>),
+    /// The same for the effect of an edit, which has this encoded reply. The copies have this version.
+    Copies(Box<[u8]>, Version),
 }
 
 /// A step that waits for its reply.
@@ -307,14 +307,14 @@ impl Coordinator {
                 cx,
                 origin,
                 &reply,
-                Some(QuorumInfo { superseded: true, ..worth(cx, &subject, 1) }),
+                Some((worth(cx, &subject, 1), Version::ZERO)),
                 out,
             );
         };
         if self.edits.parts.get(hash).is_some() || !cx.make_room_for(PART_BYTES) {
             return answer_failure(cx, origin, Status::Unknown, None, true, out);
         }
-        self.open_part(cx, Task { subject: RequestKey { hash, ..task.subject }, ..task }, Awaited::Copies(reply));
+        self.open_part(cx, Task { subject: RequestKey { hash, ..task.subject }, ..task }, Awaited::Copies(reply, held.version));
         self.edits.parts.get_mut(hash).into_iter().for_each(|part| part.writes = 1);
         let key = (&subject.key_ref(), subject.request(Op::Get).consistency);
         let written = self.write_again(cx, Origin::Turn(hash), key, &held.as_entry(), out);
@@ -358,8 +358,8 @@ impl Coordinator {
             && let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash)
         {
             match stored {
-                Ok(worth) if let Awaited::Copies(reply) = awaited => {
-                    repeat_reply(cx, task.origin, &reply, Some(*worth), out)
+                Ok(worth) if let Awaited::Copies(reply, version) = awaited => {
+                    repeat_reply(cx, task.origin, &reply, Some((*worth, version)), out)
                 }
                 Ok(_) => accept(cx, &task, task.subject.write, out),
                 Err((status, text)) => answer_failure(cx, task.origin, *status, text.as_deref(), true, out),

@@ -1,6 +1,7 @@
 //! Repeats a forwarded edit at another owner, if the first one is silent or lost (commit/README.md, "Retries").
 //!
-//! Only the node of the edit's client does that. It gives the edit an id, and the voters keep the reply under it.
+//! Only the node of the edit's client does that. It gives the edit an id, unless the client has. The voters keep the
+//! reply under that id.
 //!
 //! Invariant: after a retry, no reply to an earlier attempt is passed on, and every error says that the edit may have
 //! been applied.
@@ -88,7 +89,9 @@ impl Coordinator {
         if may_have_run {
             return retry::is_transient(reply.status) && self.retry_forwarded(cx, id, out);
         }
-        task.subject.options.id.into_iter().for_each(|id| self.edits.numbers.end(id));
+        // A client relies on the record of its own id.
+        let Some(own) = task.subject.options.id.filter(|id| self.edits.numbers.has_given(*id)) else { return false };
+        self.edits.numbers.end(own);
         // Without its id, the owner may decide the edit without a quorum.
         matches!(reply.status, Status::Unavailable { need: 0, .. })
             && self.start_again(cx, id, None, |this, cx, origin, classified| {

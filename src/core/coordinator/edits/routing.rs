@@ -61,7 +61,7 @@ pub(in crate::coordinator) fn knows_commit(cx: &Context, member: u16) -> bool {
 }
 
 /// Whether a namespace and the quorums of a request allow the commit. Regions merge by their own rules.
-fn is_exact(cx: &Context, rules: &NamespaceRules, subject: &RequestKey) -> bool {
+pub(super) fn is_exact(cx: &Context, rules: &NamespaceRules, subject: &RequestKey) -> bool {
     let overlap = |read: u8, write: u8| read.min(subject.copies) + write.min(subject.copies) > subject.copies;
     cx.has_commit
         && subject.copies > 1

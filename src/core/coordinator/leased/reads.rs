@@ -2,6 +2,7 @@
 //!
 //! Invariant: the local copy answers only for a live entry with the mark of its partition's current terms. An entry
 //! gets that mark only from a quorum read that began within those terms, and found the same version at R ready owners.
+//! An unsettled write of this node is served under no lease (`read::own_writes`).
 
 use crate::context::Context;
 use crate::context::gate::PLAIN_WAIT;
@@ -61,7 +62,9 @@ impl Leased {
     fn entry<'a>(&self, cx: &'a Context, classified: &Classified<'_>, wall: Wall) -> Option<(Entry<'a>, bool)> {
         let key = classified.key();
         let (entry, is_popular) = cx.replica.get_marked(self.slot, &key, self.mark)?;
-        (entry.is_live(wall) && cx.hints.find_newer(&key, entry.version).is_none()).then_some((entry, is_popular))
+        let is_final =
+            cx.hints.find_newer(&key, entry.version).is_none() && !cx.open_writes.is_unsettled(key.hash, entry.version);
+        (entry.is_live(wall) && is_final).then_some((entry, is_popular))
     }
 
     /// Counts a request that the entry has served.

@@ -176,6 +176,9 @@ impl Coordinator {
             return None;
         }
         if let Some(scope) = scope {
+            if cx.open_writes.is_unsettled(hash, entry.version) {
+                return None;
+            }
             self.uses.own().leased[scope as usize].fetch_add(1, Ordering::Relaxed);
         }
         Some((entry, !is_popular && self.uses.own().note(hash)))

@@ -200,7 +200,7 @@ impl Read {
     }
 
     pub(in crate::coordinator) fn on_hedge(&mut self, cx: &mut Context, id: OperationId, out: &mut dyn ShardOutbox) {
-        if cx.peers.may_hedge() && self.ask_another(cx, id, self.wants_values(cx), out) {
+        if !self.awaits_write && cx.peers.may_hedge() && self.ask_another(cx, id, self.wants_values(cx), out) {
             cx.peers.on_hedge();
             cx.stats.hedges += 1;
         }
@@ -212,6 +212,9 @@ impl Read {
         id: OperationId,
         out: &mut dyn ShardOutbox,
     ) -> ReadStep<'static> {
+        if self.awaits_write {
+            return ReadStep::Wait;
+        }
         let silent = if self.votes.on_soft_timeout() { self.votes.silent() } else { Vec::new() };
         for member in silent {
             cx.peers.on_timeout(member, self.started, cx.now.mono);
@@ -226,7 +229,7 @@ impl Read {
     /// Counts every member without a response as lost. Returns the error for a read that cannot end now.
     pub(super) fn give_up_waiting(&mut self, cx: &mut Context) -> Status {
         let votes = &mut self.votes;
-        for member in votes.silent() {
+        for member in votes.silent().into_iter().filter(|_| !self.awaits_write) {
             cx.peers.on_timeout(member, self.started, cx.now.mono);
         }
         for at in 0..votes.targets.len() {

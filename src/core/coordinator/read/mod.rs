@@ -7,14 +7,17 @@
 //! have dropped it, the read is a miss. If the value is cold and not loaded in time, only a cache read is a miss.
 //!
 //! This file starts and ends a read. `asking` chooses the members to ask, and `responses` handles their answers.
+//! `own_writes` holds a result back until its write has a final version.
 
 mod asking;
+mod own_writes;
 mod responses;
 
 pub(crate) use responses::ReadVote;
 
 use super::admission::{on_begun, refuse_not_loaded};
 use super::conditional::{ReadResult, is_overtaken, reject_locked, written_since};
+use super::edits::check_alone;
 use super::flow::reserve_windows;
 use super::in_flight::Operation;
 use super::large::{answer_large, catch_up, holder_ahead, is_being_joined};
@@ -50,6 +53,8 @@ pub(super) struct Read {
     body: Option<Box<OwnedEntry>>,
     /// The version that is being fetched, and the position of the holder that was asked last.
     fetching: Option<(Version, usize)>,
+    /// `body` is its result, which waits for the reply to that write.
+    awaits_write: bool,
     /// The write that follows the read; `None` for a plain read.
     pub(super) conditional: Option<ConditionalWrite>,
 }
@@ -187,7 +192,8 @@ impl Coordinator {
         let missing = usize::from(need).saturating_sub(usize::from(state.votes(subject.strict)));
         let others = || owners.iter().filter(|owner| *owner != me && !is_passed_over(&cx.view, **owner)).count();
         let wanted = if careful { 0 } else { missing.max(if begins { others() } else { 0 }) };
-        let read = Read { task, started: cx.now.mono, votes, body: None, fetching: None, conditional };
+        let read =
+            Read { task, started: cx.now.mono, votes, body: None, fetching: None, awaits_write: false, conditional };
         let (id, Operation::Read(read)) = self.requests.park(cx, Operation::Read(read), None) else { unreachable!() };
         if let Some(bytes) = read.conditional.as_ref().map(|conditional| conditional.change.payload_bytes())
             && bytes >= METERED_BYTES_MIN
@@ -296,6 +302,12 @@ impl Coordinator {
             }
             return entry.iter().for_each(|entry| self.repair(cx, subject, &votes, entry, out));
         };
+        if conditional.left_to.is_none()
+            && let Err(refused) = check_alone(cx, subject, &conditional, &votes)
+        {
+            conditional.release_until_retry(cx, subject, out);
+            return on_begun(cx, origin, Err(refused), out);
+        }
         if is_overtaken(cx, subject, &conditional.change) {
             return self.begin_again(cx, &task, &conditional, conditional.left_to.as_deref().copied(), out);
         }
@@ -324,6 +336,9 @@ impl Coordinator {
         // A crash could take the only copy of that write, and with it the base of the effect. The next read follows it.
         if since.is_some() && conditional.is_lock() && !conditional.met_lock {
             return self.restart(cx, &task, conditional.op(), None, out);
+        }
+        if !quorum_info.sloppy {
+            own_writes::show_own_write(cx, subject, &votes);
         }
         let since = since.as_ref().map(OwnedEntry::as_entry);
         let result =
@@ -384,5 +399,6 @@ fn quorum_info_of(outcome: &Outcome, subject: &RequestKey, epoch: u64) -> Quorum
         warming: outcome.warming,
         stale: outcome.sloppy,
         superseded: false,
+        cut_off: false,
     }
 }

@@ -6,12 +6,13 @@ use crate::context::incomplete::Loss;
 use crate::context::ledger::Account;
 use crate::context::{Context, Source, open_writes};
 use crate::coordinator::Coordinator;
+use crate::coordinator::edits::is_cut_off;
 use crate::coordinator::in_flight::Operation;
 use crate::coordinator::leased::reads::confirm_by_votes;
 use crate::coordinator::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
 use crate::coordinator::read_repair::stale;
 use crate::coordinator::reply::{CowEntry, count_lookup, deliver_read};
-use crate::coordinator::request::{ConditionalOp, ConditionalWrite};
+use crate::coordinator::request::{ConditionalOp, ConditionalWrite, RequestKey};
 use crate::id::NodeId;
 use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
@@ -69,7 +70,9 @@ impl Read {
         is_skewed: bool,
         out: &mut dyn ShardOutbox,
     ) -> ReadStep<'a> {
-        let Some(at) = self.votes.targets.position(member) else { return ReadStep::Wait };
+        let Some(at) = self.votes.targets.position(member).filter(|_| !self.awaits_write) else {
+            return ReadStep::Wait;
+        };
         if !is_skewed && self.join_older_vote(cx, at, vote.found) {
             self.send(cx, id, at, true, out);
             return ReadStep::Wait;
@@ -236,7 +239,7 @@ impl Read {
         id: OperationId,
         out: &mut dyn ShardOutbox,
     ) -> ReadStep<'static> {
-        while self.fetching.is_none() {
+        while self.fetching.is_none() && !self.awaits_write {
             match self.votes.verdict() {
                 Verdict::Wait => break,
                 Verdict::Decided(outcome) if outcome.sloppy && self.recheck_owners(cx, id, out) => break,
@@ -320,11 +323,25 @@ impl Read {
         out: &mut dyn ShardOutbox,
     ) -> ReadStep<'a> {
         let subject = &self.task.subject;
-        let quorum_info = quorum_info_of(outcome, subject, cx.routes.epoch());
+        let cut_off = outcome.sloppy && is_cut_off(cx, subject, &self.votes);
+        let quorum_info = QuorumInfo { cut_off, ..quorum_info_of(outcome, subject, cx.routes.epoch()) };
         if !self.votes.has_carried_vote && cx.leases.is_held(cx.now.mono) {
             confirm_by_votes(cx, subject, self.started, &self.votes);
         }
-        let Some(version) = outcome.version else { return ReadStep::End(None, quorum_info) };
+        let Some(mut version) = outcome.version else { return ReadStep::End(None, quorum_info) };
+        if self.conditional.is_none() && !outcome.sloppy {
+            if cx.open_writes.may_have(subject.hash) && self.waits_for_own_write(cx, id, version) {
+                return ReadStep::Wait;
+            }
+            // This copy may have answered `Superseded` to that write, which then gets a second version.
+            if (arrived.is_some() || self.body.is_some())
+                && let RequestKey { slot, hash, ref key, .. } = self.task.subject
+                && let Lookup::Found(own) = cx.replica.peek(slot, hash, key)
+            {
+                version = version.max(own.version);
+            }
+        }
+        let subject = &self.task.subject;
         if let Some(entry) = arrived.filter(|entry| covers(entry.version, version)) {
             return ReadStep::End(Some(CowEntry::Borrowed(*entry)), quorum_info);
         }
@@ -385,7 +402,7 @@ impl Read {
 
 /// The outcome of a completed quorum. Votes may be lost while the value is fetched; the read is then reported as
 /// sloppy.
-fn decided(votes: &ReadQuorum) -> Outcome {
+pub(super) fn decided(votes: &ReadQuorum) -> Outcome {
     match votes.verdict() {
         Verdict::Decided(outcome) => outcome,
         Verdict::Wait | Verdict::AskMore | Verdict::Unavailable { .. } => {

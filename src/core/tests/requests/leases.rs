@@ -113,6 +113,15 @@ fn assert_write_outwaits_lease(rig: &mut Rig, writer: usize) {
     assert!(rig.now().since(began) <= 200 * MILLI, "{:?}", rig.now().since(began));
 }
 
+#[test]
+fn a_lease_serves_no_write_that_may_get_a_second_version() {
+    let mut rig = held_by(&[A]);
+    let write = rig.ask(A, &put("new"));
+    assert_eq!(local(&mut rig, A), None);
+    assert_written(&rig.wait(write));
+    assert_eq!(local(&mut rig, A).as_deref(), Some("new"));
+}
+
 /// A key in the partition of "k", which needs the same leases.
 fn neighbour(rig: &Rig) -> String {
     let partition = |key: &str| rig.hasher.hash(get(key).place().0, key.as_bytes()).partition(16);

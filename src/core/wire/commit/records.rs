@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Names a request in all its attempts. A voter keeps the reply of a committed one, so it takes effect once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestId {
-    /// A random number of the shard that retries it.
+    /// A random number of the shard or client that retries it.
     pub sender: u64,
     /// Its number there.
     pub number: u64,
@@ -84,8 +84,14 @@ impl RequestNumbers {
         RequestId { sender: self.sender, number: self.last, open_before, is_retry: false }
     }
 
+    /// Whether `begin` has returned this id.
+    pub fn has_given(&self, id: RequestId) -> bool {
+        id.sender == self.sender
+    }
+
     /// No node needs the record of this request any more.
     pub fn end(&mut self, id: RequestId) {
+        debug_assert!(self.has_given(id));
         self.open.remove(&id.number);
     }
 }

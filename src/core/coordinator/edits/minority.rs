@@ -1,0 +1,88 @@
+//! Decides whether an edit may run without the commit (commit/README.md, "Without the commit").
+//!
+//! A node that loses its links finds all other owners down, while those go on voting. So its own view never allows an
+//! edit. The responses to the edit's read must show that no quorum can vote.
+
+use super::routing::is_exact;
+use crate::context::Context;
+use crate::context::voters::commit_quorum;
+use crate::coordinator::read_quorum::{ReadQuorum, ReadResponse};
+use crate::coordinator::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, refused};
+use crate::transaction::step::Step;
+use crate::wire::client::Status;
+use crate::wire::peer::ReplicaState;
+
+/// The owners of a key, by their responses to a read.
+struct Owners {
+    quorum: u8,
+    /// The ready owners that have answered, with this node.
+    ready: u8,
+    is_ready_here: bool,
+    /// The other owners that have not answered, unless a fallback has confirmed that they are no quorum.
+    unheard: u8,
+}
+
+impl Owners {
+    /// `None`: the request could not use the commit, or an owner has refused because it lacks data.
+    fn of(cx: &Context, subject: &RequestKey, votes: &ReadQuorum) -> Option<Self> {
+        let rules = cx.replica.rules(subject.namespace).filter(|rules| is_exact(cx, rules, subject))?;
+        let (quorum, targets) = (commit_quorum(rules).min(subject.copies), &votes.targets);
+        let (mut owners, mut has_witness) = (Self { quorum, ready: 0, is_ready_here: false, unheard: 0 }, false);
+        for (at, answer) in targets.answers().iter().enumerate() {
+            let is_here = Some(targets.member(at)) == cx.routes.me();
+            match (*answer, targets.is_owner(at)) {
+                (
+                    ReadResponse::Holds(state, _) | ReadResponse::Cold(state, _) | ReadResponse::Absent(state, _),
+                    true,
+                ) => {
+                    owners.ready += u8::from(state == ReplicaState::Ready);
+                    owners.is_ready_here |= is_here && state == ReplicaState::Ready;
+                }
+                (ReadResponse::Holds(state, _) | ReadResponse::Absent(state, _), false) => {
+                    has_witness |= !is_here && state == ReplicaState::Fallback;
+                }
+                (_, is_owner) => owners.unheard += u8::from(is_owner && !is_here),
+            }
+        }
+        votes.loss.is_none().then_some(Self { unheard: if has_witness { 0 } else { owners.unheard }, ..owners })
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.unheard >= self.quorum
+    }
+
+    /// Whether a quorum may vote, with this node or without it.
+    fn may_vote(&self) -> bool {
+        self.ready >= self.quorum || self.ready - u8::from(self.is_ready_here) + self.unheard >= self.quorum
+    }
+}
+
+/// See `QuorumInfo::cut_off`.
+#[cold]
+pub(in crate::coordinator) fn is_cut_off(cx: &Context, subject: &RequestKey, votes: &ReadQuorum) -> bool {
+    Owners::of(cx, subject, votes).is_some_and(|owners| owners.is_cut_off())
+}
+
+/// Checks that this node may decide a write on the result of its read alone.
+pub(in crate::coordinator) fn check_alone(
+    cx: &Context,
+    subject: &RequestKey,
+    write: &ConditionalWrite,
+    votes: &ReadQuorum,
+) -> Result<(), Refused> {
+    let is_edit = match &write.change {
+        ConditionalOp::Step { step, .. } => matches!(Step::decode(step), Some(Step::Apply { .. })),
+        change => !change.is_query(),
+    };
+    let is_checked = (is_edit || write.is_lock()) && !write.met_lock;
+    let Some(owners) = is_checked.then(|| Owners::of(cx, subject, votes)).flatten() else { return Ok(()) };
+    // The read has not asked the owners of the other layout, which may lack their quorum.
+    if owners.is_cut_off() || is_edit && owners.may_vote() && cx.view.other_layout.is_none() {
+        let text = "this node reaches too few owners of the key, and they may be alive: retry, or ask another node";
+        return Err(refused(
+            Status::Unavailable { need: owners.quorum, have: owners.ready.min(owners.quorum - 1) },
+            text,
+        ));
+    }
+    Ok(())
+}
