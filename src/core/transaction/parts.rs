@@ -148,7 +148,7 @@ fn part_for<'p>(
 impl Transaction {
     /// The parts of this attempt, the primary one last; `None` if it needs locks.
     pub(super) fn parts(&self, host: &impl Host, used: usize) -> Option<Vec<Part>> {
-        if self.times.is_some() || self.absent.used() > 0 || used > KEYS_MAX {
+        if self.times.is_some() || used > KEYS_MAX {
             return None;
         }
         let (mut parts, mut bytes) = (Vec::<Part>::new(), 0);
@@ -173,6 +173,13 @@ impl Transaction {
             } else {
                 read.encode(&mut part.keys);
             }
+        }
+        for (index, key) in (0..self.absent.len()).filter_map(|index| Some((index, self.absent.used_key(index)?))) {
+            bytes += key.1.len();
+            let (part, base) =
+                (part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?)?, self.absent.revision(index));
+            PartKey { key: &key.1, base: Some(base), is_confirmed: false, floor: Hlc::default(), effect: None }
+                .encode(&mut part.keys);
         }
         // A record proves no disk, so its reader must persist the keys.
         let is_recorded = self.is_durable() && !self.fences.is_empty();
@@ -237,7 +244,7 @@ impl Transaction {
         for _ in 0..CONFLICTS_MAX {
             match self.commit_parts(host, &parts, deadline).await? {
                 ByParts::Committed(acks) => return Ok(Overwritten::Committed(acks)),
-                ByParts::Conflict(_) => {}
+                ByParts::Conflict(key) => _ = self.contended.get_or_insert(key),
                 ByParts::Declined | ByParts::Fenced(_) => break,
             }
         }

@@ -78,11 +78,9 @@ pub(in crate::coordinator) fn check_alone(
     let Some(owners) = is_checked.then(|| Owners::of(cx, subject, votes)).flatten() else { return Ok(()) };
     // The read has not asked the owners of the other layout, which may lack their quorum.
     if owners.is_cut_off() || is_edit && owners.may_vote() && cx.view.other_layout.is_none() {
+        // With this status, clients and forwarding nodes turn to the other owners.
         let text = "this node reaches too few owners of the key, and they may be alive: retry, or ask another node";
-        return Err(refused(
-            Status::Unavailable { need: owners.quorum, have: owners.ready.min(owners.quorum - 1) },
-            text,
-        ));
+        return Err(refused(Status::NotReady, text));
     }
     Ok(())
 }

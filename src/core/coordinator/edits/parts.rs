@@ -303,18 +303,16 @@ impl Coordinator {
         let hash = subject.options.id.expect("a repeated edit has an id").part_hash(subject.hash);
         let Some(held) = replicable_entry(cx, &subject) else {
             // The entry has expired or was evicted since.
-            return repeat_reply(
-                cx,
-                origin,
-                &reply,
-                Some((worth(cx, &subject, 1), Version::ZERO)),
-                out,
-            );
+            return repeat_reply(cx, origin, &reply, Some((worth(cx, &subject, 1), Version::ZERO)), out);
         };
         if self.edits.parts.get(hash).is_some() || !cx.make_room_for(PART_BYTES) {
             return answer_failure(cx, origin, Status::Unknown, None, true, out);
         }
-        self.open_part(cx, Task { subject: RequestKey { hash, ..task.subject }, ..task }, Awaited::Copies(reply, held.version));
+        self.open_part(
+            cx,
+            Task { subject: RequestKey { hash, ..task.subject }, ..task },
+            Awaited::Copies(reply, held.version),
+        );
         self.edits.parts.get_mut(hash).into_iter().for_each(|part| part.writes = 1);
         let key = (&subject.key_ref(), subject.request(Op::Get).consistency);
         let written = self.write_again(cx, Origin::Turn(hash), key, &held.as_entry(), out);

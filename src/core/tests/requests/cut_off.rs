@@ -33,7 +33,7 @@ fn it_decides_no_edit() {
         // An earlier restart has opened the breakers of the fallbacks.
         rig.fallbacks(&Call::get("k")).into_iter().for_each(|fallback| rig.lose_link(fallback, second));
         let refused = rig.call(lone, &add("k", 10));
-        assert_eq!((refused.status, refused.maybe_applied), (Status::Unavailable { need: 2, have: 1 }, false));
+        assert_eq!((refused.status, refused.maybe_applied), (Status::NotReady, false));
         let read = rig.call(lone, &Call::get("k"));
         assert_eq!((value(&read), read.worth.cut_off), (Some("1"), true));
         assert_eq!(number(&rig.call(second, &add("k", 1))), 2);

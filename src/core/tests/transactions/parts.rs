@@ -9,7 +9,7 @@ use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, MILLI, assert_written};
 use crate::transaction::step::{PartRefusal, PartStep, Step};
-use crate::transaction::{Abort, Resolved, Verdict};
+use crate::transaction::{Abort, Limits, Resolved, Verdict};
 use crate::value::{Kind, MutationOp};
 use crate::wire::client::Status;
 use crate::wire::commit::{CommitMessage, RequestId};
@@ -61,6 +61,23 @@ fn keys_with_the_same_owners_share_one_step_and_eight_messages() {
     assert_eq!((sender.take_sent(), locks_and_logs(&mut rig), messages.get()), (vec!["primary a".into()], (0, 0), 8));
     rig.kill(A);
     assert_eq!(read(&mut rig, &["a", "b", "c", "d", "n"]), "a b c d 5");
+}
+
+#[test]
+fn many_absent_keys_are_checked_in_their_part() {
+    for is_created in [false, true] {
+        let mut rig = rig();
+        let limits = Limits { locked_keys: 1, ..Limits::default() };
+        let mut sender = Sender::new(&mut rig, A).with_limits(limits).by_parts(&mut rig);
+        sender.add(&mut rig, "n", 5);
+        assert_eq!(["x", "y", "z"].map(|key| sender.get(&mut rig, key)), [None, None, None]);
+        if is_created {
+            assert_written(&rig.call(B, &Call::put("z", "1").w(3)));
+        }
+        let wanted = if is_created { Verdict::Rerun } else { Verdict::Committed { acks: Some(2) } };
+        assert_eq!(sender.commit(&mut rig), Ok(wanted));
+        assert_eq!(sender.take_sent()[0], "primary n");
+    }
 }
 
 #[test]

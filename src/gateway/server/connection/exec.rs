@@ -68,9 +68,6 @@ impl Connection {
         let joins =
             |(command, arguments): &&Request| command.is_transaction(arguments) && command.only_deletes() == deletes;
         let requests = &requests[..requests.iter().take(GROUP_MAX).take_while(joins).count()];
-        if let Some(Ok(replies)) = self.overwrite(requests).await {
-            return replies;
-        }
         let read = self.track_reads(requests);
         let jobs = requests.iter().map(|request| self.job(JobKind::Atomic, vec![request.clone()])).collect();
         let mut replies = Vec::with_capacity(requests.len());
@@ -86,14 +83,14 @@ impl Connection {
         replies
     }
 
-    /// Commits commands that only overwrite strings, unless they need a job. The error: nothing was written.
+    /// Commits a write group that only overwrites strings, unless it needs a job. The error: nothing was written.
     async fn overwrite(&self, requests: &[Request]) -> Option<Result<Vec<Reply>, ()>> {
         let (broker, namespace) = (&self.shared.broker, self.namespace_id);
         if broker.tracking.has_clients() || broker.events.are_wanted() || self.rights().check(namespace, true).is_err()
         {
             return None;
         }
-        let reply = match self.transactions.overwrite(namespace, &strings_of(requests)?).await {
+        let reply = match self.transactions.overwrite(namespace, &strings_of(requests)?, &[]).await {
             Ok(Overwritten::NeedsDrafts) => return None,
             Ok(Overwritten::Refused) => return Some(Err(())),
             Ok(Overwritten::Committed(acks)) => {

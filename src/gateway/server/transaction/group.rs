@@ -128,9 +128,13 @@ impl Transactions {
 
     /// As `commit_together`, when the window for the jobs' bytes has room.
     async fn commit_in_turn(&self, jobs: &mut &[&Job]) -> Result<Vec<Outcome>, Setback> {
+        if let Some(written) = self.overwrite_jobs(jobs).await {
+            return written.map_err(Setback::Unknown);
+        }
         let (bytes, wait_max) = (argument_bytes(jobs), jobs[0].timeout.saturating_mul(WINDOW_WAIT_TIMEOUTS));
         if !CommitWindows::counts(bytes) {
-            return self.commit_together(jobs, None).await;
+            // The box spares the group a copy of this large future, if it only overwrites.
+            return Box::pin(self.commit_together(jobs, None)).await;
         }
         let commit = async |timer: &CommitTimer| self.commit_together(jobs, Some(timer)).await;
         let committed = Box::pin(self.windows.run(bytes, wait_max, commit)).await;

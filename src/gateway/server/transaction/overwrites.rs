@@ -1,9 +1,8 @@
-//! Commits `MSET`, and groups of plain `SET`s, without a job and without drafts. They are the most frequent
-//! transactions, and need neither.
+//! Commits `MSET`, and groups of plain `SET`s, without drafts. They are the most frequent transactions.
 
-use super::Transactions;
 use super::commit_window::{CommitTimer, CommitWindows};
 use super::group::unknown_outcome;
+use super::{Job, JobKind, Outcome, Transactions};
 use crate::commands::row::Request;
 use crate::exec::simple::Simple;
 use crate::resp::reply::Reply;
@@ -13,8 +12,9 @@ use meshwork_core::transaction::{Abort, Access, Host, NewString, Overwritten, Tr
 use meshwork_core::wire::Ttl;
 
 /// The strings that these commands write; `None` unless that is all that they do.
-pub(crate) fn strings_of(requests: &[Request]) -> Option<Vec<NewString<'_>>> {
-    let mut strings = Vec::with_capacity(requests.len());
+pub(crate) fn strings_of<'r>(requests: impl IntoIterator<Item = &'r Request>) -> Option<Vec<NewString<'r>>> {
+    let requests = requests.into_iter();
+    let mut strings = Vec::with_capacity(requests.size_hint().0);
     for (command, arguments) in requests {
         match (command.name, arguments[1..].as_chunks()) {
             ("MSET", (pairs, [])) => strings.extend(pairs.iter().map(|[key, value]| (key, &value[..], Ttl::Default))),
@@ -28,11 +28,40 @@ pub(crate) fn strings_of(requests: &[Request]) -> Option<Vec<NewString<'_>>> {
 }
 
 impl Transactions {
-    /// Writes strings at one moment. The error is the reply for an unknown outcome.
+    /// Commits a group whose jobs only overwrite strings. `None`: nothing was written, and the group needs drafts.
+    pub(super) async fn overwrite_jobs(&self, jobs: &[&Job]) -> Option<Result<Vec<Outcome>, Reply>> {
+        let (database, namespace) = (jobs[0].database, self.shared.namespace_ids[jobs[0].database]);
+        let is_plain = |job: &&Job| {
+            (job.kind, job.database) == (JobKind::Atomic, database)
+                && job.watches.is_empty()
+                && job.forwarded.is_none()
+                && job.rights.check(namespace, true).is_ok()
+        };
+        let strings = strings_of(jobs.iter().flat_map(|job| &job.requests))?;
+        // A single string is a plain write.
+        if strings.len() < 2 || !jobs.iter().all(is_plain) || self.reports().writes {
+            return None;
+        }
+        let done = |acks, job: &Job| Outcome::Done {
+            replies: vec![Reply::OK; job.requests.len()],
+            acks: Some(acks),
+            script_reads: Vec::new(),
+            notices: Vec::new(),
+        };
+        match self.overwrite(namespace, &strings, jobs).await {
+            Ok(Overwritten::Committed(acks)) => Some(Ok(jobs.iter().map(|job| done(acks, job)).collect())),
+            Ok(Overwritten::NeedsDrafts | Overwritten::Refused) => None,
+            Err(unknown) => Some(Err(unknown)),
+        }
+    }
+
+    /// Writes strings at one moment. After a conflict it claims keys of these `jobs`. The error is the reply for an
+    /// unknown outcome.
     pub(crate) async fn overwrite(
         &self,
         namespace: NamespaceId,
         strings: &[NewString<'_>],
+        jobs: &[&Job],
     ) -> Result<Overwritten, Reply> {
         let ((nonce, process), now) = (self.random_numbers(), self.host.wall());
         let mut transaction = Transaction::new(now, nonce, process);
@@ -58,6 +87,7 @@ impl Transactions {
                 written.await.unwrap_or(Ok(Overwritten::Refused))
             }
         };
+        transaction.contended().filter(|_| !jobs.is_empty()).inspect(|key| self.claim_after_conflict(jobs, key));
         written.map_err(|abort| match abort {
             Abort::Unknown(error) => unknown_outcome(&format!("{}; {}", error.message(), error.hint())),
             _ => unknown_outcome("the node's answer does not fit it; upgrade the nodes"),
