@@ -161,7 +161,7 @@ impl Tiers {
     pub fn after(&mut self, site: Site, stats: TierStats, shard: &ShardStats, is_from_peer: bool) -> Option<String> {
         let tier = self.shards.get_mut(&site)?;
         let is_unconfirmed = stats.restored > tier.stats.restored && !is_from_peer;
-        tier.warm.extend(tier.arriving.take().filter(|_| stats.cold_entries < tier.stats.cold_entries));
+        tier.warm.extend(tier.arriving.take().filter(|_| stats.promotions > tier.stats.promotions));
         if stats.demotions > tier.stats.demotions {
             tier.warm.clear();
             tier.needless_load = None;
@@ -306,22 +306,22 @@ mod tests {
     #[test]
     fn a_promoted_value_is_loaded_again_only_after_a_demotion() {
         let tiers = &mut open(1 << 20, 1 << 20);
-        let end_call = |tiers: &mut Tiers, cold_entries, demotions| {
-            let stats = TierStats { cold_entries, demotions, ..TierStats::default() };
+        let end_call = |tiers: &mut Tiers, promotions, demotions| {
+            let stats = TierStats { promotions, demotions, ..TierStats::default() };
             tiers.after(SITE, stats, &ShardStats::default(), false);
         };
-        end_call(tiers, 1, 1);
-        assert!(!load_first(tiers));
-        end_call(tiers, 1, 1);
-        assert!(!load_first(tiers), "the value has found no room");
         end_call(tiers, 0, 1);
+        assert!(!load_first(tiers));
+        end_call(tiers, 0, 1);
+        assert!(!load_first(tiers), "the value has found no room");
+        end_call(tiers, 1, 1);
         assert!(load_first(tiers));
         end_call(tiers, 1, 2);
         assert!(!load_first(tiers));
-        end_call(tiers, 0, 2);
+        end_call(tiers, 2, 2);
         for (demotions, is_needless) in [(2, true), (3, false)] {
             tiers.on_command(0, SITE, &TierCommand::Load { id: 2, source: FIRST, is_background: false });
-            end_call(tiers, 0, demotions);
+            end_call(tiers, 2, demotions);
             assert_eq!(tiers.find_needless_load(SITE).is_some(), is_needless, "one call may demote and load");
         }
     }

@@ -118,7 +118,7 @@ impl Write<Acks> {
         {
             return;
         }
-        let outcome = Outcome { acks, fallbacks: 0, warming: false, superseded: false, partial: false };
+        let outcome = Outcome { acks, fallbacks: 0, warming: false, superseded: false, sloppy: false };
         answer_written(cx, &self.task, self.version, self.answer.as_deref(), &outcome, out);
         self.hold_reply(cx, |member| self.votes.pending_bit(member).is_none(), out);
         self.task.origin = Origin::Nobody;

@@ -93,6 +93,7 @@ fn judge_write(
             assert!(outcome.superseded || outcome.acks >= need, "acknowledged by too few: {said}");
             assert!(outcome.acks <= applied, "superseded, lost or silent is no acknowledgement: {said}");
             assert!(outcome.acks - outcome.fallbacks <= acknowledged, "{said}");
+            assert_eq!(outcome.sloppy, acknowledged + refuted < need, "{said}");
             if strict {
                 assert_eq!((outcome.fallbacks, outcome.warming), (0, false), "{said}");
                 assert!(outcome.superseded || acknowledged >= need, "{said}");

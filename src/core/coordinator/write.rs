@@ -664,7 +664,7 @@ pub(super) fn answer_written(
         acks: outcome.acks,
         fallbacks: outcome.fallbacks,
         epoch: cx.routes.epoch(),
-        sloppy: outcome.partial || outcome.fallbacks > 0 && outcome.acks - outcome.fallbacks < task.subject.write,
+        sloppy: outcome.sloppy,
         degraded: task.subject.degraded,
         warming: outcome.warming,
         stale: false,

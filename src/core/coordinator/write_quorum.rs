@@ -14,7 +14,7 @@
 //!   reachable.
 //! - With two active layouts a strict write needs W owners in each. In the layout that is not read, `Applied` counts in
 //!   every state, because holding the write is enough there. A sloppy write waits for that layout until the soft
-//!   timeout. After that, W owners in the layout that is read are enough, and the reply is flagged (`partial`).
+//!   timeout. After that, W owners in the layout that is read are enough, and the reply is flagged (`sloppy`).
 //!
 //! `coordinator::tests` checks every order of responses, and `tests::requests` checks named schedules.
 
@@ -73,8 +73,8 @@ pub(crate) struct Outcome {
     pub(crate) warming: bool,
     /// A replica held a newer version after the last attempt.
     pub(crate) superseded: bool,
-    /// Fewer than W owners of the active layout that is not read are known to hold it.
-    pub(crate) partial: bool,
+    /// In one of the active layouts, fewer than W eligible owners are known to hold it or a newer write.
+    pub(crate) sloppy: bool,
 }
 
 /// The votes of one write.
@@ -462,7 +462,7 @@ impl WriteQuorum {
         let enough_in_other = votes_in_other + newer_in_other >= self.need_in_other;
         let done = |acks, superseded| {
             let superseded = superseded || self.lost;
-            Verdict::Done(Outcome { acks, fallbacks: 0, warming: false, superseded, partial: !enough_in_other })
+            Verdict::Done(Outcome { acks, fallbacks: 0, warming: false, superseded, sloppy: !enough_in_other })
         };
         let (mut votes, mut newer, mut provisional, mut warming) = (0u8, 0u8, 0u8, 0u8);
         // Like `newer`, from members with provisional votes.
@@ -520,7 +520,7 @@ impl WriteQuorum {
                 fallbacks: provisional,
                 warming: warming > 0,
                 superseded: superseded || self.lost,
-                partial: !enough_in_other,
+                sloppy: true,
             });
         }
         if others_out > 0 || owners_out > 0 {

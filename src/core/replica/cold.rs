@@ -190,7 +190,10 @@ impl Replica {
             loads.stage(now, stub, value.ok());
         }
         match value {
-            Ok(value) if load.promotes && self.table.promote(slot, hash, key, stub, value) => LoadResult::Promoted,
+            Ok(value) if load.promotes && self.table.promote(slot, hash, key, stub, value) => {
+                loads.stats.promotions += 1;
+                LoadResult::Promoted
+            }
             Ok(_) => LoadResult::Read,
             Err(true) if is_evictable && self.table.lose_stub(slot, hash, key, stub) => LoadResult::Lost,
             Err(true) if !is_evictable => LoadResult::Damaged,

@@ -151,6 +151,8 @@ pub struct TierStats {
     pub hits: u64,
     /// Loads that were started.
     pub loads: u64,
+    /// Loads that brought their value back into memory.
+    pub promotions: u64,
     /// Loads that failed.
     pub load_failures: u64,
     /// Requests that stopped waiting for a load, or found too many loads under way.

@@ -171,7 +171,7 @@ pub(super) fn needs_copies(cx: &Context, subject: &RequestKey) -> bool {
     cx.view.other_layout.is_some() || cx.replica.rules(subject.namespace).is_some_and(needs)
 }
 
-/// Answers a request with the reply of its earlier attempt. `copies` has the votes and the version of a write since then.
+/// Answers a request with the reply of its earlier attempt. `copies` has the votes and the version of a later write.
 pub(super) fn repeat_reply(
     cx: &mut Context,
     origin: Origin,

@@ -70,7 +70,7 @@ fn many_absent_keys_are_checked_in_their_part() {
         let limits = Limits { locked_keys: 1, ..Limits::default() };
         let mut sender = Sender::new(&mut rig, A).with_limits(limits).by_parts(&mut rig);
         sender.add(&mut rig, "n", 5);
-        assert_eq!(["x", "y", "z"].map(|key| sender.get(&mut rig, key)), [None, None, None]);
+        assert_eq!(["x", "y", "z"].map(|key| sender.delete(&mut rig, key)), [false; 3]);
         if is_created {
             assert_written(&rig.call(B, &Call::put("z", "1").w(3)));
         }
