@@ -68,6 +68,7 @@ const FOUND: [(u64, &str); 47] = [
 ];
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn seeds_that_found_a_bug_with_all_their_settings_stay_clean() {
     for (seed, what) in [
         (0x313, "S23: a full shard wrote more watermarks at once than the disk's reserve of memory holds"),
@@ -78,6 +79,7 @@ fn seeds_that_found_a_bug_with_all_their_settings_stay_clean() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn seeds_that_found_a_bug_stay_clean() {
     for (seed, what) in FOUND {
         let outcome = run(&Plan::without_tier(seed, None), &Recording::default());

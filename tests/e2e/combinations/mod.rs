@@ -45,7 +45,7 @@ const RUNS_AT_ONCE: usize = 3;
 /// The most nodes of all runs at once. More would starve each other, and be taken for dead.
 const NODES_AT_ONCE: usize = 9;
 /// So many fixed seeds run by default. The long step of CI runs all.
-const DEFAULT_SEEDS: usize = 2;
+const DEFAULT_SEEDS: usize = 1;
 const SERVER_VARIABLE: &str = "MESHWORK_COMBINATIONS_SERVER";
 
 fn number_in(variable: &str) -> Option<u64> {
