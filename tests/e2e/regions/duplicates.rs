@@ -52,6 +52,7 @@ fn is_compared(output: CommandOutput) {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn a_restored_list_is_refused_in_either_order_until_one_side_is_replaced() {
     let [eu, us] = meshes(4);
     let (mut in_eu, mut in_us) = (db1(&eu, 3), db1(&us, 0));

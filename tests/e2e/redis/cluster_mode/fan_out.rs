@@ -150,6 +150,7 @@ impl Table {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn each_key_is_listed_once_after_a_restart_a_kill_and_a_join() {
     let mut cluster = Cluster::start(&["resp.cluster_mode=cluster"]);
     cluster.fill();

@@ -70,6 +70,7 @@ fn add_fields(slots: &[u16], to: usize) {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn slots_follow_the_owners_through_a_join_a_crash_and_a_leave() {
     let mut mesh = Mesh::start(Plan { sets: SETS.into(), shards: 2, kept: true, ..Plan::default() });
     let slots = wait_until_slots_follow_owners(&mesh, 3);

@@ -122,6 +122,7 @@ fn one_command_is_answered_or_rejected_within_the_memory_bound() {
 }
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn pipelines_and_many_connections_are_slowed_and_get_every_reply() {
     for nodes in [1, 3] {
         let mesh = mesh(nodes);

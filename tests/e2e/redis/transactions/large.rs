@@ -7,6 +7,7 @@ use crate::support::mesh::Plan;
 const COUNT: usize = 3_000;
 
 #[test]
+#[ignore = "slow: bash .ci/run slow-tests"]
 fn large_transactions_commit_whole() {
     checks::run(
         Plan::default,
