@@ -160,7 +160,7 @@ impl Relays {
         self.due
     }
 
-    /// Ends the relays whose owners are silent.
+    /// Ends each relay that has timed out.
     pub(crate) fn on_timeout(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
         let now = cx.now.mono;
         if self.due.is_none_or(|due| due > now) {

@@ -45,8 +45,9 @@ pub(crate) enum Shown {
 pub(crate) struct OpenWrites {
     heads: Box<[Option<u16>; LISTS]>,
     writes: Vec<OpenWrite>,
-    /// The reads that wait for the write at an index, and those whose write has settled.
+    /// The waiting reads, by the index of their write.
     readers: BTreeMap<u16, Vec<OperationId>>,
+    /// The reads that no longer wait.
     resumed: Vec<OperationId>,
 }
 
@@ -198,7 +199,7 @@ impl OpenWrites {
         !self.resumed.is_empty()
     }
 
-    /// Takes the reads whose write has settled.
+    /// Takes the reads that no longer wait.
     pub(crate) fn take_resumed(&mut self) -> Vec<OperationId> {
         std::mem::take(&mut self.resumed)
     }

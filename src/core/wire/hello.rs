@@ -101,7 +101,7 @@ pub struct Routing {
     /// The namespaces with leased reads. One owner answers those, so a client gains nothing by asking two.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leased: Vec<NamespaceId>,
-    /// The namespaces whose edits use the commit. A client may give them an id, and retry them.
+    /// In these namespaces edits use the commit, so a client may give an edit an id and retry it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exact: Vec<NamespaceId>,
     /// The mesh's time when this was sent; `None` in a `Welcome`, which has its own.

@@ -181,7 +181,10 @@ pub(super) fn repeat_reply(
 ) {
     match Decoder::start(reply).and_then(|(_, id, mut decoder)| Reply::decode(id, &mut decoder)) {
         Ok(reply) => {
-            let is_of = |held| matches!(reply.body, ReplyBody::Written { version } | ReplyBody::Value { version, .. } if version == held);
+            let is_of = |held| match reply.body {
+                ReplyBody::Written { version } | ReplyBody::Value { version, .. } => version == held,
+                ReplyBody::Empty | ReplyBody::Text(_) => false,
+            };
             let worth = copies.map(|(it, held)| QuorumInfo { superseded: it.superseded || !is_of(held), ..it });
             deliver(origin, Reply { worth: worth.unwrap_or(reply.worth), ..reply }, out);
         }

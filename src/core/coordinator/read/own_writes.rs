@@ -59,7 +59,7 @@ impl Read {
 }
 
 impl Coordinator {
-    /// Answers the reads whose write has its reply.
+    /// Answers the reads that no longer wait for a write.
     #[cold]
     pub(crate) fn resume_readers(&mut self, cx: &mut Context, out: &mut dyn ShardOutbox) {
         for id in cx.open_writes.take_resumed() {

@@ -28,7 +28,7 @@ pub(crate) fn strings_of<'r>(requests: impl IntoIterator<Item = &'r Request>) ->
 }
 
 impl Transactions {
-    /// Commits a group whose jobs only overwrite strings. `None`: nothing was written, and the group needs drafts.
+    /// Commits a group if it only overwrites strings. `None`: nothing was written, and the group needs drafts.
     pub(super) async fn overwrite_jobs(&self, jobs: &[&Job]) -> Option<Result<Vec<Outcome>, Reply>> {
         let (database, namespace) = (jobs[0].database, self.shared.namespace_ids[jobs[0].database]);
         let is_plain = |job: &&Job| {
