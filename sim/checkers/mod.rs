@@ -140,7 +140,7 @@ pub enum Invariant {
     L7,
     /// Writes succeed while enough nodes are up for W.
     L8,
-    /// No transaction fails without a fault, and no lock or batch log stays.
+    /// No transaction fails without a fault, and no lock or intent stays.
     L9,
     /// After the faults the links drain, and each region has the newest version of a key or nothing.
     L10,

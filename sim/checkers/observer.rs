@@ -300,7 +300,7 @@ impl Observer {
                 self.probe("forwarded request arrived");
                 let origin = Origin::Peer(*from, *id);
                 let cause = self.on_request(at, site, origin, *hash, request);
-                // The replay of a batch log has no hop yet. Its repeats have the same id, and may overlap.
+                // The `Resolve` of a secondary part has no hop yet. Its repeats have the same id, and may overlap.
                 if let Some(tracked) = self.observed.get_mut(&site).and_then(|it| it.requests.get_mut(&origin)) {
                     tracked.ambiguous |= *hops == 0;
                 }
@@ -332,10 +332,8 @@ impl Observer {
                 Op::Put { .. } => "guarded put",
                 Op::Delete { .. } => "delete",
                 Op::Touch { .. } => "touch",
-                // Only the last part of an effect changes an entry, and claims a quorum.
-                Op::Transact { step } if matches!(step::delta_part(step), Some((_, false))) => "decided step",
                 Op::Transact { step } if step::writes(step) => "edit",
-                Op::Transact { step } if step::is_decided(step) => "decided step",
+                Op::Transact { step } if step::is_decided(step) || step::asks_owners(step) => "decided step",
                 Op::Transact { .. } => "local step",
                 Op::Inspect => "inspect",
                 Op::List { .. } => "list",
@@ -603,7 +601,7 @@ impl Observer {
         let voters = written
             .and_then(|version| self.attempts.votes_for((&tracked, self.nodes[site.process as usize].1), version));
         let has_written = voters.is_some()
-            || observed.tallies.values().any(|tally| tally.origin == origin && tally.version == written);
+            || written.is_some() && observed.tallies.values().any(|it| it.origin == origin && it.version == written);
         let idle = edits && !has_written;
         let mine: Vec<u64> =
             observed.tallies.iter().filter(|(_, tally)| tally.origin == origin).map(|(id, _)| *id).collect();
@@ -718,7 +716,7 @@ impl Observer {
         }
         // A request without messages may wait for a lock, a load or a send window. It resumes during another input.
         if let Cause::Request(origin) = self.cause
-            && (shard.open_transactions().0 > 0 || tier.is_some() || stats.send_waiting > 0)
+            && (shard.open_transactions() > 0 || tier.is_some() || stats.send_waiting > 0)
             && let Some(observed) = self.observed.get_mut(&site)
             && let Some(tracked) = observed.requests.get_mut(&origin)
         {

@@ -60,12 +60,12 @@ pub enum AimedKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AimedStep {
-    /// The request for a lock.
-    Lock,
-    /// The batch log.
-    Log,
-    /// The write of an effect.
-    Write,
+    /// A lock, a chunk, or a secondary part.
+    Secondary,
+    /// The primary part.
+    Primary,
+    /// The end of a secondary part.
+    Finish,
 }
 
 /// The transactions of `seed`. The draw has its own stream, so it changes no other draw.
@@ -77,7 +77,7 @@ pub(crate) fn draw(seed: u64, config: &Config, faults: &[Fault]) -> Transactions
     let operations = stream.between(30, 80) as u32;
     let fault = AimedFault {
         kind: stream.pick(&[AimedKind::Crash, AimedKind::Crash, AimedKind::Pause, AimedKind::Isolate]),
-        step: stream.pick(&[AimedStep::Lock, AimedStep::Log, AimedStep::Write, AimedStep::Write]),
+        step: stream.pick(&[AimedStep::Secondary, AimedStep::Primary, AimedStep::Finish, AimedStep::Primary]),
         skipped: stream.below(4) as u32,
         hits_receiver: stream.chance(350),
         after_us: if stream.chance(500) { 0 } else { stream.below(3_000) },

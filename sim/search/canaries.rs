@@ -8,7 +8,7 @@
 
 use crate::checkers::Invariant::{
     self, L2, L3, L4, L5, L6, L8, L9, L10, L12, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21,
-    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41, S42,
+    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41, S42, S43,
 };
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
@@ -83,20 +83,13 @@ pub const ALL: &[Canary] = &[
     bug("K51", "an attempt gets a version after its deadline", &[S27], Some(Mix::F11)),
     bug("K52", "an edit that adds an element is repeated after an unknown outcome", &[S27], Some(Mix::F4)),
     bug("K53", "a transaction commits a stale draft", &[S28, S29], Some(Mix::F22)),
-    bug("K54", "a lock is held at one copy only", &[S30, S28], Some(Mix::F22)),
-    bug("K55", "edits pass a lock", &[S28, S29], Some(Mix::F22)),
-    bug("K56", "effects are written without a batch log", &[S29], Some(Mix::F22)),
-    bug("K57", "a run of edits goes on after a lease", &[S29], Some(Mix::F22)),
-    bug("K58", "plain reads pass a lock", &[S30], Some(Mix::F22)),
-    bug("K59", "no wait-die: a transaction keeps its locks while it waits", &[L9], Some(Mix::F22)),
-    bug("K60", "a replayed effect is stamped again", &[S28], Some(Mix::F22)),
-    bug("K61", "a log is stored after the locks have ended", &[S28], Some(Mix::F22)),
-    bug("K62", "a replayed effect is applied twice", &[S29], Some(Mix::F22)),
+    bug("K54", "the primary part does not wait for the quorums of the others", &[S29, S28], Some(Mix::F22)),
+    bug("K55", "a key that is only read gets no vote", &[S28], Some(Mix::F22)),
+    bug("K56", "an overdue secondary part aborts by itself", &[S29, S28], Some(Mix::F22)),
+    bug("K57", "an overdue secondary part commits by itself", &[S29, S28], Some(Mix::F22)),
+    bug("K58", "plain reads pass an intent", &[S30], Some(Mix::F22)),
+    bug("K60", "a missing record counts as an abort without a vote", &[S29, S28], Some(Mix::F22)),
     bug("K63", "a transaction that only reads is not validated", &[S28], Some(Mix::F22)),
-    bug("K64", "a copy beyond the base takes the effect's version", &[S9, S29], Some(Mix::F22)),
-    bug("K65", "the lock of a key that was only read stays", &[L9], Some(Mix::F22)),
-    bug("K66", "plain writes pass a lock", &[S28], Some(Mix::F22)),
-    bug("K67", "a restarted node passes the locks of its earlier process", &[S28], Some(Mix::F22)),
     bug("K70", "a delta is applied to a copy that lacks earlier ones", &[S9], Some(Mix::F23)),
     bug("K71", "equal counts pass for equal sums", &[S9], Some(Mix::F23)),
     bug("K72", "the rest of an answer that was cut short is never asked for", &[S9], Some(Mix::F23)),
@@ -159,6 +152,11 @@ pub const ALL: &[Canary] = &[
     bug("K131", "a failed condition does not wait for holders", &[S42], Some(Mix::F28)),
     bug("K133", "a grantor forgets its promises at a new layout or flush", &[S42], Some(Mix::F28)),
     bug("K136", "votes that differ confirm an entry", &[S42], Some(Mix::F28)),
+    bug("K140", "a voter stores the effect with its intent", &[S43, S9], Some(Mix::F29)),
+    bug("K141", "a voter does not check the base", &[S43], Some(Mix::F29)),
+    bug("K142", "a voter says yes beside another intent", &[S43], Some(Mix::F29)),
+    bug("K143", "no node looks for the record of a request", &[S43], Some(Mix::F29)),
+    bug("K144", "a proposer commits without votes", &[S43, S6], Some(Mix::F29)),
 ];
 
 /// The result of the hunt for one bug.

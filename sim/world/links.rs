@@ -47,7 +47,7 @@ impl Cluster<'_> {
                 let end = self.end_of(link, from.process);
                 self.transmit(link, end, frame);
             }
-            // The replay of a batch log goes to a shard of the same node.
+            // The `Resolve` of a secondary part can go to a shard of the same node.
             None if to.node == self.processes[from.process as usize].node_id => {
                 let (to, from) = (Site { shard: to.shard, ..from }, PeerShard { shard: from.shard, ..to });
                 self.push(self.at, Event::OwnFrame { to, from, frame });

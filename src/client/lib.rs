@@ -132,7 +132,7 @@ pub use api::permissions::Permissions;
 #[doc(hidden)]
 pub use api::scan::{ListedEntry, ScanPage};
 #[doc(hidden)]
-pub use api::transaction::{LogHolder, TransactionHost};
+pub use api::transaction::TransactionHost;
 #[doc(hidden)]
 pub use collections::snapshot::Snapshot;
 #[doc(hidden)]

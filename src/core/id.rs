@@ -262,8 +262,6 @@ pub struct TransactionId {
     pub born: Wall,
     /// A random number.
     pub nonce: u64,
-    /// How often it has released its locks. A late unlock of an earlier round then frees nothing.
-    pub round: u32,
 }
 
 /// Whether a text may be the name of a region or cluster.

@@ -16,6 +16,8 @@ pub const NAME_BYTES_MAX: usize = 128;
 pub const CURSOR_BITS: u32 = 31;
 /// Longest frame, bytes: the longest value and key with room for the envelope.
 pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_MAX as usize + 64 * 1024;
+/// The timers of locks, intents and relays fire up to this much early, so that one pass serves many of them.
+pub(crate) const TIMER_SLACK: Duration = Duration::from_millis(4);
 /// Longest gossip packet, bytes: the first QUIC datagram of a connection holds 1,162.
 pub const GOSSIP_BYTES_MAX: usize = 1100;
 /// Most copies of a key (N): vote sets are fixed arrays of this size.

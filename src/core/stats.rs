@@ -98,10 +98,10 @@ stats! {
     divergent_reads,
     /// Writes stamped again after `Superseded`.
     restamps,
-    /// Writes that were sent from batch logs, because the senders of their transactions had not finished in time.
+    /// Effects of secondary parts that a recovery has stored, because their senders had not finished in time.
     effects_replayed,
-    /// Batch logs that were dropped with writes that no owner had acknowledged.
-    batch_logs_abandoned,
+    /// Parts of transactions that were dropped, because no owner could tell their outcome.
+    parts_abandoned,
     /// Writes answered `Ok` although something newer was there.
     superseded,
     /// Votes that came after their request was answered.

@@ -12,6 +12,7 @@ mod tests;
 
 use super::Invariant;
 use crate::time::Time;
+use meshwork_core::transaction::Abort;
 use meshwork_core::value::Version;
 
 /// Transfers move multiples of this amount, and edits add 1. So a balance shows both sums.
@@ -149,6 +150,8 @@ pub struct Round {
     /// Whether a fault may have happened. Requests may then fail, and plain reads may see a part of a transaction
     /// (guarantees: "one node crashes or pauses").
     pub has_faults: bool,
+    /// The nodes run without the commit, and refuse transactions on several keys (guarantees: "rolling upgrade").
+    pub is_upgrading: bool,
 }
 
 impl Round {
@@ -216,7 +219,9 @@ impl Round {
 
     /// L9: no operation fails without a fault.
     fn needless_failure(&self) -> Option<String> {
-        let (id, _) = self.numbered().find(|(_, op)| !self.has_faults && op.outcome != Outcome::Done)?;
+        let refusal = self.is_upgrading.then(|| Outcome::Refused(format!("{:?}", Abort::<()>::Upgrading)));
+        let is_needless = |outcome: &Outcome| *outcome != Outcome::Done && Some(outcome) != refusal.as_ref();
+        let (id, _) = self.numbered().find(|(_, op)| !self.has_faults && is_needless(&op.outcome))?;
         Some(format!("an operation failed without a fault\n  {}", self.describe(id)))
     }
 }

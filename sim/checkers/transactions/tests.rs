@@ -1,6 +1,6 @@
 //! The checkers of transactions accept a serial round, and reject each kind of anomaly.
 
-use super::known_faults::{Circumstances, KnownFault};
+use super::known_faults::Circumstances;
 use super::*;
 use crate::time::MS;
 
@@ -27,7 +27,7 @@ fn round(kind: KeyKind, has_faults: bool, operations: &[Operation], last: [Seen;
         |name: &str| KeyRules { name: name.into(), kind, is_kept: true, is_isolated: true, quorums_overlap: true };
     let finals = (0..).zip(last).map(|read| done(Class::FinalRead, [900, 901], &[read], &[]));
     let operations = operations.iter().cloned().chain(finals).collect();
-    Round { keys: vec![key("a"), key("b")], operations, has_faults }
+    Round { keys: vec![key("a"), key("b")], operations, has_faults, is_upgrading: false }
 }
 
 fn add_to_both() -> Operation {
@@ -100,36 +100,10 @@ fn only_a_fault_excuses_a_failure() {
     assert_eq!((judge(false), judge(true)), (Some(Invariant::L9), None));
 }
 
-/// The verdict on a round with a fault at an owner of `key`, between two moments in milliseconds.
-fn tolerated(round: &Round, seen: Circumstances, key: usize, [from, until]: [Time; 2]) -> Option<Vec<KnownFault>> {
-    Circumstances { faults: vec![(key, from * MS, until * MS)], ..seen }.judge(round).ok()
-}
-
-#[test]
-fn an_edit_leaves_the_order_only_during_a_fault_at_an_owner_of_its_key() {
-    let edit = done(Class::Edit, [10, 20], &[], &[(A, Change::Add)]);
-    let misses_it = done(Class::Transaction, [30, 40], &[(A, ids(&[]))], &[]);
-    let round = round(KeyKind::Set, true, &[edit, misses_it], [ids(&[0]), ids(&[])]);
-    let with = |key, period| tolerated(&round, Circumstances::default(), key, period);
-    assert_eq!(with(A, [15, 50]), Some(vec![KnownFault::UnorderedEdit]));
-    assert_eq!([with(B, [15, 50]), with(A, [0, 5]), with(A, [25, 50])], [None, None, None]);
-}
-
-#[test]
-fn a_lone_answer_needs_a_fault_at_an_owner_and_covers_only_its_transaction() {
-    let stale = |at| done(Class::Transaction, [at, at + 10], &[(A, ids(&[]))], &[]);
-    let with = |operations: &[Operation], key| {
-        let seen = Circumstances { lone_steps: vec![(1, A)], ..Circumstances::default() };
-        tolerated(&round(KeyKind::Set, true, operations, [ids(&[0]), ids(&[0])]), seen, key, [15, 99])
-    };
-    assert_eq!(with(&[add_to_both(), stale(20)], A), Some(vec![KnownFault::LoneOwner]));
-    assert_eq!([with(&[add_to_both(), stale(20)], B), with(&[add_to_both(), stale(20), stale(50)], A)], [None, None]);
-}
-
 #[test]
 fn a_final_read_is_repeated_only_for_a_key_whose_copies_differed_after_a_fault() {
     let round = round(KeyKind::Set, true, &[add_to_both()], [ids(&[]), ids(&[0])]);
-    let with = |diverged, key| tolerated(&round, Circumstances { diverged, ..Circumstances::default() }, key, [5, 50]);
-    assert_eq!(with(vec![A], A), Some(vec![KnownFault::UnjoinedCopies]));
+    let with = |diverged, key| Circumstances { faults: vec![(key, 5 * MS, 50 * MS)], diverged }.judge(&round).ok();
+    assert_eq!(with(vec![A], A), Some(true));
     assert_eq!([with(vec![], A), with(vec![B], B), with(vec![A], B)], [None, None, None]);
 }

@@ -118,7 +118,7 @@ impl Cluster<'_> {
 
     /// Whether the next attempt goes to the port of the sender's own node, as a gateway's first attempt does.
     fn takes_port(&self, open: &OpenCall) -> bool {
-        let is_step = matches!(open.call.payload, Payload::Step(_)) && open.call.node.is_none();
+        let is_step = matches!(open.call.payload, Payload::Step(_));
         self.plan.config.has_tiny_transactions && is_step && open.attempts == 0
     }
 
@@ -139,8 +139,8 @@ impl Cluster<'_> {
         };
         let nearest = || live.iter().position(|owner| *owner == view.me).unwrap_or((id - FIRST) as usize);
         let first = if is_decided { 0 } else { nearest() };
-        call.node
-            .or(self.takes_port(open).then_some(view.me))
+        self.takes_port(open)
+            .then_some(view.me)
             .or(live.get((first + *retries as usize) % live.len().max(1)).copied())
             .or(Some(view.me))
     }
@@ -211,16 +211,12 @@ impl Cluster<'_> {
         let Some(open) = self.transactions.calls.remove(&id) else { return };
         if open.maybe_applied && counts_fewer(&open.call.payload, &body) {
             let error = "an earlier attempt may have removed the members".to_owned();
-            return self.end_call(&open, Err(CallError { error, maybe_applied: true, is_unreachable: false }));
+            return self.end_call(&open, Err(CallError { error, maybe_applied: true }));
         }
         // A write that finds no value has not met its condition.
         let is_write = matches!(open.call.payload, Payload::Write { .. } | Payload::PutOnce(..) | Payload::Touch(_));
         let is_conflict = reply.status == Status::Conflict || is_write && reply.status == Status::NotFound;
         let response = Response { is_conflict, body, acks: reply.worth.acks };
-        let is_step = matches!(open.call.payload, Payload::Step(_));
-        if is_step && reply.worth.sloppy && reply.worth.acks - reply.worth.fallbacks <= 1 {
-            self.on_lone_answer(open.origin.0, &open.call.key);
-        }
         if response.is_conflict {
             self.observer.probe("a transaction met a conflict");
         }
@@ -254,12 +250,8 @@ impl Cluster<'_> {
             (open.attempts, open.retries) = (open.attempts + 1, open.retries + u32::from(!is_locked));
             return self.queue_attempt(open, pause);
         }
-        let is_unreachable = matches!(
-            status,
-            Status::Timeout | Status::Unavailable { .. } | Status::StaleEpoch | Status::NotOwner | Status::NotReady
-        );
         let error = format!("{status:?}");
-        self.end_call(&open, Err(CallError { error, maybe_applied: open.maybe_applied, is_unreachable }));
+        self.end_call(&open, Err(CallError { error, maybe_applied: open.maybe_applied }));
     }
 
     fn end_call(&mut self, open: &OpenCall, result: CallResult) {

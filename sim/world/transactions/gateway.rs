@@ -184,7 +184,7 @@ impl Run {
             self.host.sleep_until(self.host.millis() + 1 + self.stream.below(BACKOFF_MAX_MS)).await;
         }
         let error = "other clients changed this key first".to_owned();
-        Err(CallError { error, maybe_applied: false, is_unreachable: false })
+        Err(CallError { error, maybe_applied: false })
     }
 }
 

@@ -7,7 +7,7 @@ use crate::checkers::transactions::Operation;
 use crate::world::CLUSTER;
 use bytes::Bytes;
 use meshwork_core::{
-    id::{KeyHasher, NamespaceId, NodeId},
+    id::{KeyHasher, NamespaceId},
     time::Wall,
     transaction::{self, CallError, Finishing, Host, Key, Response, step},
     value::Version,
@@ -57,8 +57,6 @@ impl Payload {
 pub(super) struct Call {
     pub(super) key: Key,
     pub(super) payload: Payload,
-    /// The node that must receive it; `None`: an owner of the key.
-    pub(super) node: Option<NodeId>,
     /// On the sender's clock, in milliseconds.
     pub(super) deadline: u64,
     /// See `Mailbox::takes_port`.
@@ -71,12 +69,11 @@ pub(super) struct Call {
     pub(super) finishing: Option<Rc<Finishing>>,
 }
 
-impl From<transaction::Call<NodeId>> for Call {
-    fn from(transaction::Call { key, step, node, deadline }: transaction::Call<NodeId>) -> Self {
+impl From<transaction::Call> for Call {
+    fn from(transaction::Call { key, step, deadline }: transaction::Call) -> Self {
         Self {
             key,
             payload: Payload::Step(step),
-            node,
             deadline,
             takes_port: false,
             is_relayed: false,
@@ -122,8 +119,8 @@ impl SimHost {
     fn post(&self, call: Call) -> u64 {
         let mailbox = &mut *self.0.borrow_mut();
         mailbox.calls += 1;
-        let takes_port = mailbox.takes_port && call.node.is_none();
-        let is_relayed = mailbox.relays_edits && call.node.is_none() && call.payload.op().is_edit();
+        let takes_port = mailbox.takes_port;
+        let is_relayed = mailbox.relays_edits && call.payload.op().is_edit();
         mailbox
             .outgoing
             .push((mailbox.calls, Call { takes_port, is_relayed, needs_quorum: mailbox.needs_quorum, ..call }));
@@ -148,7 +145,6 @@ impl SimHost {
         let call = |(key, payload): (&Key, _)| Call {
             key: key.clone(),
             payload,
-            node: None,
             deadline,
             takes_port: false,
             is_relayed: false,
@@ -163,11 +159,6 @@ impl SimHost {
         results
     }
 
-    /// The sender's estimate of the mesh's time.
-    pub(super) fn wall(&self) -> Wall {
-        self.0.borrow().wall
-    }
-
     /// Changes the program's record.
     pub(super) fn record(&self, change: impl FnOnce(&mut Operation)) {
         change(&mut self.0.borrow_mut().operation);
@@ -175,26 +166,22 @@ impl SimHost {
 }
 
 impl Host for SimHost {
-    type Node = NodeId;
     type Error = String;
+
+    fn wall(&self) -> Wall {
+        self.0.borrow().wall
+    }
 
     fn millis(&self) -> u64 {
         self.0.borrow().millis
     }
 
-    /// As in the client: a few live nodes, the key's owners first.
-    fn other_nodes(&self, (namespace, key): &Key) -> Vec<NodeId> {
+    fn is_first_owner(&self, (namespace, key): &Key) -> bool {
         let view = &self.0.borrow().view;
-        let Some(ring) = &view.ring else { return Vec::new() };
-        let owners = ring.owners(KeyHasher::new(CLUSTER).hash(*namespace, key).partition(ring.partitions()));
-        let others = (0..view.members.len() as u16).filter(|member| !owners.contains(member));
-        let members = owners.iter().copied().chain(others).map(|member| &view.members[usize::from(member)]);
-        let live = members.filter(|member| member.up && member.node != view.me);
-        live.map(|member| member.node).take(owners.len().max(2)).collect()
-    }
-
-    fn own_node(&self, _: &Key) -> Option<NodeId> {
-        Some(self.0.borrow().view.me)
+        let partition =
+            view.ring.as_ref().map(|it| KeyHasher::new(CLUSTER).hash(*namespace, key).partition(it.partitions()));
+        let first = partition.and_then(|partition| view.owners(partition, 1).0.first().copied());
+        first.is_some_and(|first| view.members[usize::from(first)].node == view.me)
     }
 
     fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64> {
@@ -208,13 +195,13 @@ impl Host for SimHost {
         Rc::clone(&self.0.borrow().numbers)
     }
 
-    fn finish(&self, calls: Vec<transaction::Call<NodeId>>, finishing: Rc<Finishing>) {
+    fn finish(&self, calls: Vec<transaction::Call>, finishing: Rc<Finishing>) {
         for call in calls {
             self.post(Call { finishing: Some(Rc::clone(&finishing)), ..call.into() });
         }
     }
 
-    async fn send(&self, calls: Vec<transaction::Call<NodeId>>) -> Vec<Result<Response, CallError<String>>> {
+    async fn send(&self, calls: Vec<transaction::Call>) -> Vec<Result<Response, CallError<String>>> {
         let numbers: Vec<u64> = calls.into_iter().map(|call| self.post(call.into())).collect();
         let mut results = Vec::new();
         for number in numbers {
@@ -226,7 +213,7 @@ impl Host for SimHost {
         results
     }
 
-    fn send_unawaited(&self, calls: Vec<transaction::Call<NodeId>>) {
+    fn send_unawaited(&self, calls: Vec<transaction::Call>) {
         for call in calls {
             self.post(call.into());
         }

@@ -70,9 +70,8 @@ pub(crate) struct Senders {
     /// The keys and the record of the current round.
     keys: Rc<[Key]>,
     round: Round,
-    /// When the round began, and its operations and keys with a step that only one owner has answered.
+    /// When the round began.
     began: Time,
-    lone_steps: Vec<(OperationId, usize)>,
     /// The planned and the running operations, by number.
     planned: BTreeMap<u64, Program>,
     tasks: BTreeMap<u64, Task>,

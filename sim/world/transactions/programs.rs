@@ -207,7 +207,6 @@ impl Run {
                 Ok(Verdict::Committed { .. }) => return Ok(result),
                 Ok(Verdict::Rerun) => {}
                 Err(Abort::Unknown(error)) => return Err(Outcome::Unknown(error)),
-                Err(Abort::Lost) => return Err(Outcome::Unknown("the parts of an effect were lost".to_owned())),
                 Err(abort) => return Err(Outcome::Refused(format!("{abort:?}"))),
             }
         }

@@ -7,13 +7,13 @@
 //! | after that, with one crash or pause | S28, S29 |
 //! | or with one isolated machine | S29 |
 //!
-//! After each round that is judged, no lock and no batch log may stay (L9).
+//! After each round that is judged, no lock and no intent may stay (L9).
 
 use super::Input;
 use super::programs::{GROWING, KINDS, Program};
 use crate::checkers::Invariant;
 use crate::checkers::exemptions::{Evidence, Holders, Span};
-use crate::checkers::transactions::known_faults::{Circumstances, KnownFault};
+use crate::checkers::transactions::known_faults::{Circumstances, UNJOINED_COPIES};
 use crate::checkers::transactions::{Class, KeyKind, KeyRules, Round};
 use crate::record::facts::{Condition, Fact};
 use crate::rng::{Purpose, Stream, below};
@@ -36,14 +36,14 @@ use std::collections::BTreeSet;
 const POLL: Time = 50 * MS;
 /// Operations end within this time, with all their retries and a pause of their sender.
 const OPERATIONS_END: Time = 30_000 * MS;
-/// Without a fault, senders release their locks and logs within this time, long before a lease or a replay would.
+/// Without a fault, senders end their locks and intents within this time.
 const RELEASED: Time = 300 * MS;
-/// After a fault, the mesh resyncs and replays all logs within this time.
+/// After a fault, the mesh resyncs and ends all intents within this time.
 const RECOVERED: Time = 90_000 * MS;
 /// Anti-entropy joins copies that diverged within this time.
 const REPAIRED: Time = 40_000 * MS;
-/// A node gives up a batch log that it cannot replay for ten minutes. A fault in the last of them may be the cause.
-const LOG_ENDS: [Time; 2] = [540_000 * MS, 601_000 * MS];
+/// A node drops an intent that it cannot end for five minutes. A fault in the last of them may be the cause.
+const INTENT_ENDS: [Time; 2] = [240_000 * MS, 301_000 * MS];
 /// Operations begin in bursts of this many, so that they meet.
 const BURST: u32 = 8;
 
@@ -55,10 +55,10 @@ enum RoundKind {
     Fault,
 }
 
-/// Whether a fault has outlasted the batch log of an operation, which leaves half of a transaction (guarantees:
-/// "transaction under a fault"). Any node may keep that log.
-fn may_have_lost_its_log(evidence: &Evidence<'_>, began: Time, now: Time) -> bool {
-    let [from, to] = LOG_ENDS.map(|age| (began + age) / 1_000);
+/// Whether a fault has outlasted an intent of an operation, which leaves half of a transaction (guarantees:
+/// "transaction under a fault").
+fn may_have_lost_a_part(evidence: &Evidence<'_>, began: Time, now: Time) -> bool {
+    let [from, to] = INTENT_ENDS.map(|age| (began + age) / 1_000);
     let is_cause = |span: &Span| span.condition != Condition::Noise && span.overlaps((from, to));
     from < now / 1_000 && evidence.spans(&Holders::All).any(is_cause)
 }
@@ -79,7 +79,7 @@ impl Cluster<'_> {
         }
         let evidence = Evidence::of(&self.recorded);
         for op in &self.transactions.round.operations {
-            if may_have_lost_its_log(&evidence, op.began, self.at) {
+            if may_have_lost_a_part(&evidence, op.began, self.at) {
                 op.writes.iter().for_each(|(key, _)| self.transactions.round.keys[*key].is_kept = false);
             }
         }
@@ -105,7 +105,7 @@ impl Cluster<'_> {
 
         self.phase("transactions with a fault");
         self.transactions.steps_to_fault = Some(fault.skipped);
-        // The round outlasts the replay of a log, and mostly a lease.
+        // The round outlasts a lease, and the recovery of a part.
         self.begin_round(RoundKind::Fault, plan.in_rounds, stream.pick(&[700, 3_000, 5_000]) * MS);
         self.wait_for_operations();
         self.transactions.steps_to_fault = None;
@@ -125,7 +125,8 @@ impl Cluster<'_> {
     /// Draws the keys of a round, and schedules `count` operations within `lasts`.
     fn begin_round(&mut self, kind: RoundKind, count: u32, lasts: Time) {
         let stream = &mut Stream::new(self.plan.seed, Purpose::Transactions, 2 + kind as u64);
-        let (mut keys, mut round) = (Vec::new(), Round { has_faults: kind != RoundKind::Calm, ..Round::default() });
+        let (has_faults, is_upgrading) = (kind != RoundKind::Calm, !self.plan.config.commits);
+        let (mut keys, mut round) = (Vec::new(), Round { has_faults, is_upgrading, ..Round::default() });
         for (index, key_kind) in KINDS.into_iter().enumerate() {
             let space = &self.plan.config.spaces[stream.below(self.plan.config.spaces.len() as u64) as usize];
             // `is_counter_key` recognises counters by this prefix.
@@ -142,7 +143,7 @@ impl Cluster<'_> {
         }
         let senders = &mut self.transactions;
         (senders.keys, senders.round) = (keys.into(), round);
-        (senders.began, senders.lone_steps) = (self.at, Vec::new());
+        senders.began = self.at;
         senders.planned.clear();
         senders.tasks.clear();
         let (spread, mut burst) = (stream.pick(&[2, 10, 30]) * MS, 0);
@@ -205,16 +206,16 @@ impl Cluster<'_> {
     /// Checks that no lock or log stays, reads all keys, and judges the round.
     fn judge_round(&mut self, probe: &'static str) {
         let has_faults = self.transactions.round.has_faults;
-        let is_at_rest = |run: &Self| run.live_shards().all(|shard| shard.open_transactions() == (0, 0));
+        let is_at_rest = |run: &Self| run.live_shards().all(|shard| shard.open_transactions() == 0);
         if !self.wait_until(if has_faults { RECOVERED } else { RELEASED }, is_at_rest) {
             let open: Vec<_> = self.live_shards().map(Shard::open_transactions).collect();
-            let what = format!("all transactions have ended, and the shards have these locks and logs: {open:?}");
+            let what = format!("all transactions have ended, and the shards have these locks and intents: {open:?}");
             return if !self.has_failed() {
                 self.fail_run(Invariant::L9, what)
             };
         }
         let diverged = (0..KINDS.len()).filter(|key| self.has_diverged(*key)).collect();
-        if self.read_and_judge(diverged).contains(&KnownFault::UnjoinedCopies) {
+        if self.read_and_judge(diverged) {
             self.run_until(self.at + REPAIRED);
             self.read_and_judge(Vec::new());
         }
@@ -223,13 +224,13 @@ impl Cluster<'_> {
         }
     }
 
-    /// Reads all keys and judges the round. Returns the known faults that it has shown, which the run counts.
-    fn read_and_judge(&mut self, diverged: Vec<usize>) -> Vec<KnownFault> {
+    /// Reads all keys and judges the round. Returns whether it has shown the known fault, which the run counts.
+    fn read_and_judge(&mut self, diverged: Vec<usize>) -> bool {
         self.transactions.round.operations.retain(|operation| operation.class != Class::FinalRead);
         (0..KINDS.len()).for_each(|key| self.schedule_operation(self.at, Program::FinalRead(key)));
         self.wait_for_operations();
         if self.has_failed() {
-            return Vec::new();
+            return false;
         }
         let (evidence, began, mut faults) = (Evidence::of(&self.recorded), self.transactions.began / 1_000, Vec::new());
         for (key, (namespace, name)) in self.transactions.keys.iter().enumerate() {
@@ -242,13 +243,12 @@ impl Cluster<'_> {
                 self.transactions.round.keys[key].is_kept = false;
             }
         }
-        let circumstances = Circumstances { faults, lone_steps: self.transactions.lone_steps.clone(), diverged };
-        let known = circumstances.judge(&self.transactions.round).unwrap_or_else(|(invariant, what)| {
-            self.fail_run(invariant, what);
-            Vec::new()
-        });
-        known.iter().for_each(|fault| self.observer.probe(fault.probe()));
-        known
+        let judged = Circumstances { faults, diverged }.judge(&self.transactions.round);
+        let is_known = judged.map_err(|(invariant, what)| self.fail_run(invariant, what)) == Ok(true);
+        if is_known {
+            self.observer.probe(UNJOINED_COPIES);
+        }
+        is_known
     }
 
     /// Whether the live owners of a key hold different versions of it.
@@ -270,11 +270,9 @@ impl Cluster<'_> {
             return false;
         };
         let sent = match Step::decode(step) {
-            Some(Step::Lock(_)) => AimedStep::Lock,
-            Some(Step::Log { .. }) => AimedStep::Log,
-            Some(Step::Write { .. } | Step::Part(PartStep::Finish { .. })) => AimedStep::Write,
-            Some(Step::Part(PartStep::Prepare(part))) if part.role == Role::Primary => AimedStep::Log,
-            Some(Step::Part(PartStep::Prepare(_))) => AimedStep::Lock,
+            Some(Step::Part(PartStep::Prepare(part))) if part.role == Role::Primary => AimedStep::Primary,
+            Some(Step::Lock(_) | Step::Part(PartStep::Prepare(_) | PartStep::Stage(_))) => AimedStep::Secondary,
+            Some(Step::Part(PartStep::Finish { .. })) => AimedStep::Finish,
             _ => return false,
         };
         if sent != fault.step {
@@ -317,13 +315,6 @@ impl Cluster<'_> {
         }
     }
 
-    /// An owner has answered a step of a task without any other owner.
-    pub(super) fn on_lone_answer(&mut self, task: u64, key: &Key) {
-        let senders = &mut self.transactions;
-        let (task, key) = (senders.tasks.get(&task), senders.keys.iter().position(|known| known == key));
-        senders.lone_steps.extend(task.map(|task| task.id).zip(key));
-    }
-
     /// Exempts a key from the checks if its quorums cannot tolerate this fault of `process` (guarantees: "weak
     /// quorums"; guarantees: "lost copies").
     fn suspend_guarantees(&mut self, kind: AimedKind, process: u32) {
@@ -336,7 +327,7 @@ impl Cluster<'_> {
             let [n, r, w] = [space.n, space.r, space.w].map(|count| usize::from(count).min(owners.len()));
             // With W = 1, the crashed node may have had the only copy of an acknowledged write.
             let is_kept = !(kind == AimedKind::Crash && is_owner && w == 1);
-            // The lock of a sole owner ends during its pause, before the effect arrives.
+            // The secondary parts stop blocking while the sole owner of their primary part is away.
             let has_quorums = r + w > n && 2 * r > n && !(is_owner && n == 1);
             let rules = &mut self.transactions.round.keys[key];
             (rules.is_kept, rules.is_isolated) = (is_kept, is_kept && has_quorums && kind != AimedKind::Isolate);
@@ -350,11 +341,11 @@ mod tests {
     use crate::checkers::sample::fact;
 
     #[test]
-    fn only_a_fault_of_ten_minutes_ends_a_batch_log() {
+    fn only_a_fault_of_five_minutes_ends_an_intent() {
         let with = |seconds: u64| {
             let cut = Fact::Began { condition: Condition::Fault, machine: Some(0), until: Some(seconds * 1_000_000) };
-            may_have_lost_its_log(&Evidence::of(&[fact(0, cut)]), MS, 900_000 * MS)
+            may_have_lost_a_part(&Evidence::of(&[fact(0, cut)]), MS, 900_000 * MS)
         };
-        assert_eq!((with(120), with(590)), (false, true));
+        assert_eq!((with(120), with(290)), (false, true));
     }
 }

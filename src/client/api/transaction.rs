@@ -8,7 +8,6 @@ use crate::engine::first_attempt::FirstAttempt;
 use crate::engine::inline::local_request;
 use crate::engine::op::Payload;
 use crate::engine::shared::Shared;
-use crate::net::connection::Connection;
 use crate::net::pending::Body;
 use crate::profile::Deadline;
 use crate::{Error, ErrorKind, Mesh, NamespaceId};
@@ -17,11 +16,6 @@ use meshwork_core::transaction::step::Step;
 use meshwork_core::transaction::{self, CallError, Key, Response};
 use meshwork_core::wire::{Consistency, Op, ReplyBody, Status, local::InlineMode};
 use std::{sync::Arc, time::Duration};
-
-/// A node that can store a batch log.
-#[doc(hidden)]
-#[derive(Clone)]
-pub struct LogHolder(Arc<Connection>);
 
 /// The network and the clocks of a mesh, for transactions.
 #[doc(hidden)]
@@ -64,17 +58,11 @@ impl TransactionHost {
     /// The step failed after its retries.
     pub async fn step(
         &self,
-        step: transaction::Call<LogHolder>,
+        step: transaction::Call,
         first: Option<Box<FirstAttempt>>,
     ) -> Result<Response, CallError<Error>> {
-        let transaction::Call { key: (namespace, key), step, node, deadline } = step;
-        let failed = |error: Error| {
-            let is_unreachable = matches!(
-                error.kind(),
-                ErrorKind::Connect | ErrorKind::Closed | ErrorKind::Timeout | ErrorKind::Unavailable { .. }
-            );
-            CallError { maybe_applied: error.maybe_applied(), is_unreachable, error }
-        };
+        let transaction::Call { key: (namespace, key), step, deadline } = step;
+        let failed = |error: Error| CallError { maybe_applied: error.maybe_applied(), error };
         check_key(&key).map_err(failed)?;
         // This step validates a transaction that only reads, so it is a read as in `Namespace::with_read_quorum`.
         let needs_quorum = matches!(Step::decode(&step), Some(Step::Read { .. } | Step::Persist));
@@ -87,9 +75,6 @@ impl TransactionHost {
         };
         call.deadline = Some(Deadline::After(Duration::from_millis(left.max(1))));
         (call.always_queues, call.first_attempt) = (true, first);
-        if let Some(LogHolder(link)) = node {
-            call = call.over_link(link);
-        }
         let (answer, _) = call.await.map_err(failed)?;
         let body = if let Body::Value { value, .. } = answer.body { value } else { Bytes::new() };
         Ok(Response { is_conflict: answer.status == Status::Conflict, body, acks: answer.worth.acks })
@@ -100,11 +85,8 @@ impl TransactionHost {
         Some(self.0.table.load().as_ref().as_ref()?.part_of(namespace, key, copies))
     }
 
-    /// The links to live nodes for a key's log: the embedded node's if `is_own`, else those of the others.
-    pub fn log_holders(&self, (namespace, key): &Key, is_own: bool) -> Vec<LogHolder> {
-        let table = self.0.table.load();
-        let Some(table) = &**table else { return Vec::new() };
-        let hash = table.hash(*namespace, key).unwrap_or_default();
-        table.log_holders(hash, is_own, &*self.0).into_iter().map(LogHolder).collect()
+    /// See `Host::is_first_owner`.
+    pub fn is_first_owner(&self, (namespace, key): &Key) -> bool {
+        self.0.table.load().as_ref().as_ref().is_some_and(|table| table.is_first_here(*namespace, key))
     }
 }

@@ -9,16 +9,17 @@ use crate::engine::op::Payload;
 use crate::net::connection::Connection;
 use crate::net::pending::{Outcome, Response};
 use meshwork_core::limits::BULK_BYTES_MIN;
-use meshwork_core::wire::commit::{RequestId, RequestNumbers};
+use meshwork_core::wire::commit::{RECORD_KEPT_FOR, RequestId, RequestNumbers};
 use meshwork_core::wire::{Quorum, Status};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// No attempt is retried that has ended later than this. The owners keep an unused record for 10 minutes.
+/// No attempt is retried that has ended later than this.
 const RETRIED_FOR: Duration = Duration::from_mins(1);
 /// The record stays so much longer, for the last attempt.
 const KEPT_AFTER_MS: u64 = 60_000;
+const _: () = assert!(RETRIED_FOR.as_secs() + KEPT_AFTER_MS / 1_000 < RECORD_KEPT_FOR.as_secs());
 
 /// The ids of one client.
 pub(crate) struct EditNumbers(Mutex<RequestNumbers>);
@@ -67,8 +68,12 @@ impl LentCall<'_, '_> {
     #[inline]
     pub(super) fn id_for(&mut self, link: &Connection, now: u64) -> Option<RequestId> {
         if matches!(self.edit_id, EditId::None) && self.may_have_id() && !self.is_local(link) {
-            let until = now + millis(RETRIED_FOR);
-            let id = self.mesh.edit_numbers.lock().begin(now, until + KEPT_AFTER_MS);
+            let (until, dialer) = (now + millis(RETRIED_FOR), &self.mesh.dialer);
+            let id = self
+                .mesh
+                .edit_numbers
+                .lock()
+                .begin((now, dialer.time.at(dialer.clock.uptime(now))), until + KEPT_AFTER_MS);
             self.edit_id = EditId::Given(Box::new((id, until)));
         }
         let EditId::Given(given) = &self.edit_id else { return None };

@@ -103,10 +103,7 @@ impl<'a> LentPayload<'a> {
     /// Whether a node that forwards it leaves a silent owner sooner than a client could. See `Profile::for_redis_port`.
     pub(crate) fn is_relayed(&self) -> bool {
         let is_wanted = match self {
-            Self::Step(bytes) => matches!(
-                Step::decode(bytes),
-                Some(Step::Peek { .. } | Step::Read { .. } | Step::Persist | Step::Apply { .. } | Step::Part(_))
-            ),
+            Self::Step(bytes) => !matches!(Step::decode(bytes), Some(Step::Try(_)) | None),
             _ => self.is_guarded(),
         };
         is_wanted && self.op().is_some_and(|op| op.payload_bytes() < BULK_BYTES_MIN)

@@ -159,6 +159,12 @@ impl RoutingTable {
         self.here.is_some_and(|index| self.ring.is_among_first(partition, copies, index))
     }
 
+    /// Whether the embedded node is the first owner of a key.
+    pub(crate) fn is_first_here(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        let owners = self.ring.owners(self.hasher.hash(namespace, key).partition(self.ring.partitions()));
+        owners.first().copied() == self.here
+    }
+
     /// See `Host::part_of`.
     pub(crate) fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> u64 {
         let partition = self.hasher.hash(namespace, key).partition(self.ring.partitions());
@@ -294,20 +300,6 @@ impl RoutingTable {
         let mut owners = chosen.unwrap_or_else(|| those(true, true));
         owners.sort_by_key(|link| link.avoided());
         owners
-    }
-
-    /// The links to a few live nodes that can hold the batch log of this key: the embedded node's if `is_own`, else
-    /// those of other nodes. The key's owners come first, and silent nodes last.
-    pub(crate) fn log_holders(&self, hash: KeyHash, is_own: bool, links: &dyn Links) -> Vec<Arc<Connection>> {
-        let partition = hash.partition(self.ring.partitions());
-        let owners = self.ring.owners(partition);
-        let others = (0..u16::MAX).take(self.members.len()).filter(|index| !owners.contains(index));
-        let members = owners.iter().copied().chain(others).map(|index| &self.members[usize::from(index)]);
-        let live = members.filter(|member| member.local == is_own && member.is_up());
-        let mut found: Vec<_> =
-            live.filter_map(|member| member.link(partition, links)).take(owners.len().max(2)).cloned().collect();
-        found.sort_by_key(|link| link.avoided());
-        found
     }
 
     /// The first hash of the next partition, or `None` after the last partition.

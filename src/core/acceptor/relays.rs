@@ -8,7 +8,7 @@ use super::writes::{SentEntry, on_entry, send_vote};
 use crate::context::Context;
 use crate::context::ledger::Account;
 use crate::id::NodeId;
-use crate::limits::{WRITE_SOFT_TIMEOUT, WRITE_TIMEOUT};
+use crate::limits::{TIMER_SLACK, WRITE_SOFT_TIMEOUT, WRITE_TIMEOUT};
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
@@ -22,8 +22,6 @@ use std::time::Duration;
 /// How long an owner may be silent. The coordinator has not given up on this fallback before.
 const SILENCE: Duration = Duration::from_millis(100);
 const _: () = assert!(SILENCE.as_millis() < WRITE_SOFT_TIMEOUT.as_millis());
-/// Timers fire up to this much early, so that one pass serves many relays.
-const TIMER_SLACK: Duration = Duration::from_millis(4);
 /// No relay begins while the open ones take this much. They pass the send windows.
 const BYTES_MAX: u64 = 1 << 20;
 /// The memory of a relay beside its key and value.

@@ -33,9 +33,13 @@ fn stops_at_intent(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>,
         return (cx.intents.blocks_writes(key.hash) || cx.intents.effect_above(key, entry.version).is_some())
             && holds_copy(cx, (from, *id), key.hash, message, out);
     }
-    let (PeerMessage::Read { id, key, .. } | PeerMessage::Lock { id, key, .. }) = *message else { return false };
+    let (id, key, class) = match *message {
+        PeerMessage::Read { id, key, .. } => (id, key, Class::Plain),
+        PeerMessage::Lock { id, key, holder, .. } => (id, key, Class::Lock(holder)),
+        _ => return false,
+    };
     let stops = cx.intents.blocks(key.hash);
-    if stops && !cx.wait_for_end(key.hash, (Class::Plain, INTENT_WAIT), Sender::Peer(from), |it| message.encode(it)) {
+    if stops && !cx.wait_for_end(key.hash, (class, INTENT_WAIT), Sender::Peer(from), |it| message.encode(it)) {
         refuse_as_locked(cx, from, id, out);
     }
     stops
@@ -75,35 +79,18 @@ fn stops_at_tier(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, o
     passage != Passage::Passes
 }
 
+/// Only the lock of a younger transaction waits at a lock. The coordinator of a write has obeyed its own copy's lock.
 fn stops_at_lock(cx: &mut Context, from: PeerShard, message: &PeerMessage<'_>, out: &mut dyn ShardOutbox) -> bool {
-    let (id, hash, is_copy, own) = match *message {
-        PeerMessage::Read { id, key, .. } => (id, key.hash, false, None),
-        PeerMessage::Lock { id, key, holder, .. } => (id, key.hash, false, Some(holder)),
-        PeerMessage::Replicate {
-            id,
-            key,
-            fallback_for: None,
-            kind: ReplicationKind::Client | ReplicationKind::Patch,
-            ..
-        } => (id, key.hash, true, None),
-        _ => return false,
-    };
-    // The node that placed a lock writes its effect. Its reads wait, because it may have restarted since.
-    let passes = |(holder, decider)| own == Some(holder) || decider == from.node && is_copy;
-    if cx.locks.holder(hash).is_none_or(passes) {
-        return false;
-    }
-    if is_copy {
-        return holds_copy(cx, (from, id), hash, message, out);
-    }
-    if !cx.wait_at_lock(hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame)) {
+    let PeerMessage::Lock { id, key, holder, .. } = *message else { return false };
+    let (stops, wait) = (cx.locks.stops(key.hash, Some(holder)), (Class::Lock(holder), PLAIN_WAIT));
+    if stops && !cx.wait_for_end(key.hash, wait, Sender::Peer(from), |frame| message.encode(frame)) {
         refuse_as_locked(cx, from, id, out);
     }
-    true
+    stops
 }
 
-/// Queues the copy of a write at a lock or an intent, and tells its coordinator why the vote is late. A refusal would
-/// not undo the write, because that coordinator has stored it. Returns `false` if the copy passes.
+/// Queues the copy of a write at an intent, and tells its coordinator why the vote is late. A refusal would not
+/// undo the write, because that coordinator has stored it. Returns `false` if the copy passes.
 fn holds_copy(
     cx: &mut Context,
     (from, id): (PeerShard, u64),
@@ -113,7 +100,7 @@ fn holds_copy(
 ) -> bool {
     // A coordinator of 0.1.4 would take the report for a refusal.
     if !cx.has_commit {
-        return cx.wait_at_lock(hash, Class::Plain, Sender::Peer(from), |frame| message.encode(frame));
+        return cx.wait_for_end(hash, (Class::Plain, PLAIN_WAIT), Sender::Peer(from), |frame| message.encode(frame));
     }
     let waits = cx.wait_for_end(hash, (Class::Plain, COPY_WAIT), Sender::Peer(from), |frame| message.encode(frame));
     if waits {

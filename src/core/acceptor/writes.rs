@@ -86,12 +86,6 @@ fn store_and_vote(cx: &mut Context, sent: &SentEntry<'_>, out: &mut dyn ShardOut
     };
     if outcome == Replicated::Refused(Refusal::Pulling) {
         outcome = wait_for_pull(cx, sent);
-    } else if cx.locks.contains(key.hash)
-        && sent.fallback_for.is_none()
-        && !matches!(sent.kind, ReplicationKind::Import { .. })
-        && outcome != Replicated::Refused(Refusal::NoBase)
-    {
-        cx.locks.on_written(key.hash, sent.entry.version);
     }
     let is_late =
         matches!(sent.kind, ReplicationKind::Repair { .. } | ReplicationKind::Hint | ReplicationKind::Handback);

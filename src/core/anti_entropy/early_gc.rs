@@ -131,15 +131,6 @@ impl AntiEntropy {
         }
     }
 
-    /// Tells the other shards of this node of its oldest batch log, if that is due.
-    pub(crate) fn announce_oldest_log(cx: &mut Context, out: &mut dyn ShardOutbox) {
-        let Some(horizon) = cx.oldest_log.take_announcement(cx.now.mono) else { return };
-        let (node, own) = (cx.view.me, cx.config.shard.0);
-        for shard in (0..cx.config.shards).filter(|shard| *shard != own) {
-            send_exchange(cx, PeerShard { node, shard }, 0, Exchange::HorizonIs { horizon }, out);
-        }
-    }
-
     /// Begins a pass if there is much garbage and all members are up.
     fn ask_for_horizons(&mut self, cx: &mut Context, view: &View, out: &mut dyn ShardOutbox) {
         self.early.due = cx.now.mono + PAUSE / 2;

@@ -7,6 +7,7 @@
 use super::AntiEntropy;
 use super::cold_repairs::ColdKeys;
 use super::rounds::{is_shared, send_exchange, shared_trees, state_reported_to, sum_of};
+use crate::commit::Commit;
 use crate::context::Context;
 use crate::id::{KeyHash, PartitionId};
 use crate::merkle::TreeName;
@@ -134,7 +135,8 @@ pub(super) fn answer_roots(
     full: bool,
     out: &mut dyn ShardOutbox,
 ) {
-    if hash_version != merkle::HASH_VERSION || cx.replica.trees_at(cx.now) != Some(at) {
+    let is_early = full && Commit::has_lost_vote_of(cx, from.node);
+    if is_early || hash_version != merkle::HASH_VERSION || cx.replica.trees_at(cx.now) != Some(at) {
         return send_exchange(cx, from, id, Exchange::Later, out);
     }
     let trees = shared_trees(cx, view, from);

@@ -121,9 +121,6 @@ impl AntiEntropy {
                 let horizon = cx.promise_horizon();
                 send_exchange(cx, from, id, Exchange::HorizonIs { horizon }, out);
             }
-            Exchange::HorizonIs { horizon } if from.node == view.me => {
-                cx.oldest_log.on_announced(cx.now.mono, from.shard, horizon)
-            }
             Exchange::HorizonIs { horizon } => self.early.on_horizon(cx.now.mono, from, id, horizon),
         }
     }

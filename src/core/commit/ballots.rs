@@ -11,10 +11,15 @@ use crate::wire::commit::{Ballot, Promise};
 /// The ballots of one round: one for each position of a voter.
 const POSITIONS: Ballot = VoterSet::BITS;
 
+/// The number of a ballot's round, from 1.
+pub(super) fn round_of(ballot: Ballot) -> u32 {
+    ballot / POSITIONS
+}
+
 /// The lowest ballot of `voter` above the round of `seen`.
 pub(super) fn ballot_above(seen: Ballot, voter: VoterSet) -> Ballot {
     debug_assert!(voter.is_power_of_two(), "one voter runs a recovery");
-    (seen / POSITIONS).saturating_add(1).saturating_mul(POSITIONS) | voter.trailing_zeros()
+    round_of(seen).saturating_add(1).saturating_mul(POSITIONS) | voter.trailing_zeros()
 }
 
 /// A voter's memory of the recoveries of one attempt. A voter that has any gives no new yes vote.

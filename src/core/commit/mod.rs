@@ -8,14 +8,17 @@
 //! - `voter`: checks a `Prepare`, and places its intent
 //! - `recovery`: decides an attempt whose outcome is overdue; `ballots` has its rules
 //! - `parts`: ends the parts of transactions, and brings their effects to the voters
+//! - `chunks`: builds the effect of a long delta
 //! - `outcomes`, `replies`: what a voter remembers of attempts, and of requests
 //!
 //! Invariants:
 //! - An attempt has one outcome, and commits only with a quorum of yes votes.
 //! - A voter keeps its intent until it knows the outcome. So each of that quorum has the intent or the entry.
+//! - A process that may have lost its votes on an attempt or a request leaves it to the other voters.
 //! - Timers only begin a recovery, or give up an attempt that no majority can decide.
 
 mod ballots;
+pub(crate) mod chunks;
 mod outcomes;
 mod parts;
 mod proposer;
@@ -26,7 +29,8 @@ mod tests;
 mod voter;
 
 pub(crate) use parts::PartEvent;
-pub(crate) use proposer::{Proposal, ProposedKey};
+pub(crate) use proposer::{OwnedChunk, Proposal, ProposedKey};
+pub(crate) use recovery::GIVE_UP_AFTER;
 pub(crate) use voter::{Unfit, check_fits};
 
 use crate::context::Context;
@@ -35,6 +39,7 @@ use crate::context::gate::lock_table::LockTable;
 use crate::context::leases::{HolderVote, TermEnd};
 use crate::context::voters::VoterSet;
 use crate::id::{KeyHash, NodeId};
+use crate::limits::TIMER_SLACK;
 use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
@@ -146,6 +151,7 @@ fn waits_for_holders(cx: &mut Context, hash: KeyHash, vote_of: impl Fn(VoterSet)
 /// brings them to the owners that lack them.
 fn store(cx: &mut Context, intent: &WriteIntent) {
     let Some(rules) = cx.replica.live_rules(intent.namespace).copied() else { return };
+    cx.store_elements(rules.slot, intent);
     for (key, effect, _) in intent.effects() {
         let partition = key.hash.partition(cx.config.partitions);
         if cx.state_under(&rules, partition) == ReplicaState::Fallback {
@@ -239,7 +245,7 @@ impl Commit {
             Some(false) => {}
             None => {
                 // No recovery asks for a secondary part.
-                if !matches!(intent.role, Role::Secondary(..)) {
+                if !matches!(intent.role, Role::Secondary(_)) {
                     self.outcomes.forget_through(cx, intent.attempt);
                 }
                 intent.keys.iter().for_each(|key| cx.mark_urgent(key.hash));
@@ -317,12 +323,12 @@ impl Commit {
         if self.due.is_none_or(|due| due > now) {
             return;
         }
-        for hash in cx.intents.hashes(|intent| intent.due <= now + recovery::TIMER_SLACK) {
+        for hash in cx.intents.hashes(|intent| intent.due <= now + TIMER_SLACK) {
             self.on_overdue(cx, hash, out);
         }
         self.time_out_checks(cx);
-        self.give_up_deliveries(cx, now + recovery::TIMER_SLACK);
-        let checks = self.attempts.iter().filter_map(|(_, attempt)| attempt.check_ends());
+        self.give_up_deliveries(cx, now + TIMER_SLACK);
+        let checks = self.attempts.iter().filter_map(|(_, attempt)| attempt.check_ends);
         let deliveries = self.deliveries.iter().map(|(_, delivery)| delivery.due());
         self.due = cx.intents.iter().map(|(_, intent)| intent.due).chain(checks).chain(deliveries).min();
     }

@@ -59,6 +59,7 @@ impl Delivery {
 fn store_all(cx: &mut Context, intent: &WriteIntent) -> bool {
     let Some(rules) = cx.replica.live_rules(intent.namespace).copied() else { return true };
     let (slot, is_own, mut has_all) = (rules.slot, intent.attempt.actor == cx.config.actor, true);
+    cx.store_elements(slot, intent);
     let hashes = || intent.keys.iter().filter(|key| key.effect.is_some()).map(|key| key.hash);
     cx.replica.prefetch_trees(hashes());
     cx.replica.prefetch(hashes());
@@ -102,7 +103,7 @@ impl Commit {
 
     /// Whether this copy has the intent of a secondary part that may commit.
     pub(crate) fn is_prepared(&self, cx: &Context, hash: KeyHash) -> bool {
-        cx.intents.get(hash).is_some_and(|intent| matches!(intent.role, Role::Secondary(..)))
+        cx.intents.get(hash).is_some_and(|intent| matches!(intent.role, Role::Secondary(_)))
             && self.attempts.get(hash).is_none()
     }
 
@@ -115,7 +116,7 @@ impl Commit {
         commits: Option<bool>,
         out: &mut dyn ShardOutbox,
     ) {
-        let Some(intent) = cx.intents.get(hash).filter(|it| matches!(it.role, Role::Secondary(..))) else { return };
+        let Some(intent) = cx.intents.get(hash).filter(|it| matches!(it.role, Role::Secondary(_))) else { return };
         match commits {
             Some(true) if self.attempts.get(hash).is_none() => {
                 let intent = self.remove(cx, hash, commits);
@@ -144,7 +145,14 @@ impl Commit {
         out.end_copies(0);
         let bytes = WriteIntent::bytes_for(intent.keys.iter(), &[]);
         let are_reachable = voters.members(cx, |member| cx.reachable(member)) | me == voters.all();
-        if !has_all || is_durable || !are_reachable || self.deliveries.get(hash).is_some() || !cx.make_room_for(bytes) {
+        if has_all && !is_durable && voters.all() == me {
+            return self.part_events.push_back((hash, PartEvent::Stored(1)));
+        }
+        // Fallbacks complete the W votes of a lowered quorum.
+        let write = cx.replica.rules(intent.namespace).map_or(0, |rules| u32::from(rules.w));
+        let is_lowered = voters.is_quorum(me) || u32::from(voters.acks()) < write.min(voters.readers().count_ones());
+        let needs_writes = !has_all || is_durable || !are_reachable || is_lowered;
+        if needs_writes || self.deliveries.get(hash).is_some() || !cx.make_room_for(bytes) {
             return self.part_events.push_back((hash, PartEvent::Undelivered(Box::new(intent))));
         }
         cx.ledger.add(Account::Intents, bytes);

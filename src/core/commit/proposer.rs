@@ -5,7 +5,7 @@
 //! - It aborts alone only if no recovery can commit: the owners that have not voted no are no quorum, or a recovery
 //!   needs its promise and lacks it. A secondary part may abort until its quorum is reported.
 
-use super::recovery::{AFTER_OBJECTION, WITHOUT_VOTES};
+use super::recovery::{AFTER_OBJECTION, WITHOUT_VOTES, delay_of};
 use super::{Commit, Outcome, PartEvent, framed, send_to_all, waits_for_holders};
 use crate::context::Context;
 use crate::context::gate::intents::{KeyEffect, WriteIntent};
@@ -13,46 +13,61 @@ use crate::context::leases::{DOUBT_FOR, HolderVote};
 use crate::context::send_windows::WindowKind;
 use crate::context::voters::{PROPOSER, VoterSet, Voters};
 use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId};
-use crate::limits::{LEASE, METERED_BYTES_MIN, READ_TIMEOUT};
+use crate::limits::{DEADLINE_MAX, LEASE, METERED_BYTES_MIN, READ_TIMEOUT};
 use crate::origin::{OperationId, PeerShard};
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
 use crate::value::{Body, Entry, Hlc, OwnedEntry, Version};
-use crate::wire::commit::{AttemptId, CommitMessage, KeyChange, Objection, Prepare, Role, Vote};
+use crate::wire::commit::{AttemptId, Chunk, CommitMessage, KeyChange, Objection, PartTerms, Prepare, Role, Vote};
 use crate::wire::peer::PeerMessage;
+use bytes::BytesMut;
 use smallvec::SmallVec;
 
+/// A `Chunk`, with the header that this node has made for it.
+pub(crate) struct OwnedChunk<'a> {
+    pub(crate) chunk: Chunk<'a>,
+    pub(crate) header: Vec<u8>,
+}
+
+impl OwnedChunk<'_> {
+    pub(crate) fn as_chunk(&self) -> Chunk<'_> {
+        Chunk { header: &self.header, ..self.chunk }
+    }
+}
+
 /// One key of a `Proposal`. The other fields are as in `KeyChange`.
-pub(crate) struct ProposedKey {
+pub(crate) struct ProposedKey<'a> {
     pub(crate) key: KeyEffect,
     pub(crate) known: Version,
     pub(crate) has_read: bool,
     /// The effect as a patch of the base.
     pub(crate) patch: Option<Vec<u8>>,
+    pub(crate) chunk: Option<Box<OwnedChunk<'a>>>,
 }
 
-impl ProposedKey {
+impl ProposedKey<'_> {
     fn change(&self, namespace: NamespaceId) -> KeyChange<'_> {
         let (Self { key, known, has_read, .. }, patch) = (self, self.patch.as_deref());
         let entry = key.effect.as_ref().map(OwnedEntry::as_entry);
         debug_assert!(entry.is_none_or(|entry| entry.version > key.base), "an effect replaces its base");
         let effect = entry.map(|entry| patch.map_or(entry, |patch| Entry { body: Body::Value(patch), ..entry }));
-        let (base, is_patch) = (key.base, patch.is_some());
-        KeyChange { key: key.key_ref(namespace), base, known: *known, has_read: *has_read, effect, is_patch }
+        let (base, is_patch, chunk) = (key.base, patch.is_some(), self.chunk.as_ref().map(|it| it.as_chunk()));
+        KeyChange { key: key.key_ref(namespace), base, known: *known, has_read: *has_read, effect, is_patch, chunk }
     }
 }
 
 /// The result of some commands on this node's copy. No key has an intent, and this shard has no attempt with this hash.
 pub(crate) struct Proposal<'a> {
-    /// These four are as in `Prepare`.
+    /// These five are as in `Prepare`.
     pub(crate) namespace: NamespaceId,
     pub(crate) hash: KeyHash,
     pub(crate) role: Role<&'a [u8]>,
     pub(crate) quorum: u8,
+    pub(crate) terms: PartTerms,
     pub(crate) voters: Voters,
     /// The voters that get the `Prepare`. With this node they are a quorum.
     pub(crate) asked: VoterSet,
-    pub(crate) keys: SmallVec<ProposedKey, 1>,
+    pub(crate) keys: SmallVec<ProposedKey<'a>, 1>,
     pub(crate) records: Vec<u8>,
 }
 
@@ -67,7 +82,8 @@ impl Proposal<'_> {
     /// The bytes of its keys and effects in the `Prepare`.
     pub(crate) fn sent_bytes(&self) -> usize {
         let changes = self.keys.iter().map(|key| key.change(self.namespace));
-        changes.map(|change| change.key.key.len() + change.effect.map_or(0, |effect| effect.body.len())).sum()
+        let of_chunk = |change: &KeyChange<'_>| change.chunk.map_or(0, |chunk| chunk.delta.len());
+        changes.map(|it| it.key.key.len() + it.effect.map_or(0, |effect| effect.body.len()) + of_chunk(&it)).sum()
     }
 }
 
@@ -78,7 +94,8 @@ pub(super) struct Attempt {
     role: Role<()>,
     voters: Voters,
     started: Mono,
-    has_intent: bool,
+    /// When an attempt without an intent gives up; `None` if it has one.
+    pub(super) check_ends: Option<Mono>,
     asked: VoterSet,
     yes: VoterSet,
     no: VoterSet,
@@ -96,11 +113,6 @@ pub(super) struct Attempt {
 impl Attempt {
     fn pending(&self) -> VoterSet {
         self.asked & !(self.yes | self.no)
-    }
-
-    /// When an attempt without an intent gives up.
-    pub(super) fn check_ends(&self) -> Option<Mono> {
-        (!self.has_intent).then(|| self.started + READ_TIMEOUT)
     }
 
     /// Its id in the send windows. The highest bit keeps it apart from the ids of requests.
@@ -154,21 +166,26 @@ impl Commit {
     pub(crate) fn propose(&mut self, cx: &mut Context, proposal: Proposal<'_>, out: &mut dyn ShardOutbox) {
         let bytes = proposal.bytes();
         let length = proposal.sent_bytes();
-        let Proposal { namespace, hash, role, quorum, voters, asked, keys, records } = proposal;
-        debug_assert!(asked & PROPOSER == 0 && voters.is_quorum(asked | PROPOSER) && !voters.is_quorum(PROPOSER));
+        let Proposal { namespace, hash, role, quorum, terms, voters, asked, keys, records } = proposal;
+        debug_assert!(asked & PROPOSER == 0 && voters.is_quorum(asked | PROPOSER));
+        let needs_no_vote = voters.is_quorum(PROPOSER);
         let (id, now) = (cx.replica.stamp(cx.now, Hlc::default()), cx.now.mono);
         let older = cx.routes.oldest().filter(|_| cx.view.other_layout.is_some());
         let (header, older_layout) = (cx.header(now), older.map(|older| (older, older.epoch == cx.routes.epoch())));
-        let prepare = Prepare { header, namespace, hash, role, older_layout, quorum, records: &records, keys: &[] };
-        let mut frame = framed(id, &CommitMessage::Prepare(prepare), 64 + 96 * keys.len() + length + records.len());
-        keys.iter().for_each(|key| key.change(namespace).encode(&mut frame));
+        let prepare =
+            Prepare { header, namespace, hash, role, older_layout, quorum, terms, records: &records, keys: &[] };
+        let mut frame = BytesMut::new();
+        if asked != 0 {
+            frame = framed(id, &CommitMessage::Prepare(prepare), 64 + 96 * keys.len() + length + records.len());
+            keys.iter().for_each(|key| key.change(namespace).encode(&mut frame));
+        }
         let attempt = Attempt {
             id,
             role: role.map(drop),
             unable: !(asked | PROPOSER | voters.may_be_alive(cx)),
             voters,
             started: now,
-            has_intent: bytes > 0,
+            check_ends: (bytes == 0).then(|| now + READ_TIMEOUT),
             asked,
             yes: PROPOSER,
             no: 0,
@@ -190,11 +207,14 @@ impl Commit {
             }
             has_holder |= cx.promises.is_holder(now, member, 0) || cx.promises.is_holder(now, member, 1);
         }
-        let needs_all = attempt.has_intent && has_holder || older.is_some();
+        let needs_all = if bytes > 0 { has_holder } else { role.is_part() } || older.is_some();
         out.end_copies(if needs_all { u8::MAX } else { attempt.voters.acks() - 1 });
 
-        self.wake_at(attempt.check_ends().unwrap_or(now + WITHOUT_VOTES));
-        if attempt.has_intent {
+        let due = now + WITHOUT_VOTES + delay_of(&role);
+        self.wake_at(attempt.check_ends.unwrap_or(due));
+        if bytes > 0 {
+            // The intent takes over from the transaction's locks.
+            terms.holder.into_iter().for_each(|holder| keys.iter().for_each(|it| cx.unlock(it.key.hash, holder)));
             let intent = WriteIntent {
                 attempt: id,
                 namespace,
@@ -203,13 +223,17 @@ impl Commit {
                 keys: keys.into_iter().map(|it| it.key).collect(),
                 records: records.into(),
                 placed: now,
-                due: now + WITHOUT_VOTES,
+                due,
                 rounds: 0,
                 is_blocking: true,
+                lost: 0,
             };
             cx.place_intent(hash, intent, bytes);
         }
         self.attempts.insert(hash, attempt);
+        if needs_no_vote {
+            self.advance(cx, hash, out);
+        }
     }
 
     pub(super) fn on_vote(
@@ -252,8 +276,10 @@ impl Commit {
         self.advance(cx, hash, out);
     }
 
-    /// Messages to `node` may be lost, so no recovery waits for a long effect to reach it.
-    pub(crate) fn on_link_lost(&mut self, node: NodeId) {
+    /// Messages to `node` may be lost, so no recovery waits for a long effect to reach it. It may also have lost its
+    /// intents.
+    pub(crate) fn on_link_lost(&mut self, cx: &mut Context, node: NodeId) {
+        cx.intents.on_link_lost(node);
         self.attempts.values_mut().for_each(|attempt| attempt.lost |= attempt.voters.bit(node));
     }
 
@@ -263,8 +289,10 @@ impl Commit {
         let (voters, now) = (&attempt.voters, cx.now.mono);
         let (has_quorum, may_get_quorum) =
             (voters.is_quorum(attempt.yes), voters.is_quorum(attempt.yes | attempt.pending()));
-        if !attempt.has_intent {
-            if has_quorum || !may_get_quorum {
+        if attempt.check_ends.is_some() {
+            // The next chunk must not pass this one on its way to a slower voter.
+            let is_complete = has_quorum && (!attempt.role.is_part() || attempt.pending() == 0);
+            if is_complete || !may_get_quorum {
                 self.end_attempt(cx, hash, Some(has_quorum), None);
             }
         } else if !may_get_quorum {
@@ -273,7 +301,7 @@ impl Commit {
             && !attempt.has_promised
             && !waits_for_holders(cx, hash, |voter| attempt.holder_vote(voter, now))
         {
-            if matches!(attempt.role, Role::Secondary(..)) {
+            if matches!(attempt.role, Role::Secondary(_)) {
                 let acks = self.take_attempt(cx, hash).voters.acks();
                 self.on_prepared(cx, hash, acks);
             } else {
@@ -294,9 +322,15 @@ impl Commit {
     /// Ends the attempts without an intent whose votes are overdue. They have written nothing.
     pub(super) fn time_out_checks(&mut self, cx: &mut Context) {
         let now = cx.now.mono;
-        for hash in self.attempts.hashes(|attempt| attempt.check_ends().is_some_and(|end| end <= now)) {
-            self.attempts.get(hash).into_iter().for_each(|attempt| attempt.count_silence(cx, hash));
-            self.end_attempt(cx, hash, Some(false), None);
+        for hash in self.attempts.hashes(|attempt| attempt.check_ends.is_some_and(|end| end <= now)) {
+            let attempt = self.attempts.get_mut(hash).expect("it was just found");
+            if now.since(attempt.started) < DEADLINE_MAX && attempt.is_moving(cx, hash) {
+                attempt.check_ends = Some(now + READ_TIMEOUT);
+                continue;
+            }
+            attempt.count_silence(cx, hash);
+            let has_quorum = attempt.voters.is_quorum(attempt.yes);
+            self.end_attempt(cx, hash, Some(has_quorum), None);
         }
     }
 
@@ -310,7 +344,7 @@ impl Commit {
     ) {
         let attempt = self.take_attempt(cx, hash);
         let is_part = attempt.role.is_part();
-        debug_assert_eq!(attempt.has_intent, intent.is_some());
+        debug_assert_eq!(attempt.check_ends.is_none(), intent.is_some());
         let outcome = match commits {
             Some(true) => {
                 // A recovery does not report which voters are behind.

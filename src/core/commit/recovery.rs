@@ -2,7 +2,7 @@
 //!
 //! The timers here only affect progress, because a needless recovery is safe. `ballots` has the rules.
 
-use super::ballots::{Recovery, ballot_above};
+use super::ballots::{Recovery, ballot_above, round_of};
 use super::voter::Proposer;
 use super::{Commit, PartEvent, send, send_to_all, waits_for_holders};
 use crate::context::Context;
@@ -15,6 +15,7 @@ use crate::origin::PeerShard;
 use crate::outbox::ShardOutbox;
 use crate::owners::is_up;
 use crate::time::Mono;
+use crate::transaction::LEASE_MAX;
 use crate::wire::commit::{AttemptId, Ballot, CommitMessage, Promise, ReplyRecord, Report, Role};
 use crate::wire::peer::{PeerMessage, ReplicationKind};
 use std::time::Duration;
@@ -29,20 +30,24 @@ pub(super) const WITHOUT_VOTES: Duration = WRITE_SOFT_TIMEOUT;
 const _: () = assert!(WITHOUT_VOTES.as_millis() > LEASE.as_millis());
 /// After a conflict it waits only this long for the other votes.
 pub(super) const AFTER_OBJECTION: Duration = Duration::from_millis(20);
-/// Timers fire up to this much early, so that one pass over the intents serves many of them.
-pub(super) const TIMER_SLACK: Duration = Duration::from_millis(4);
 /// The time of a round doubles so often, to 1.9 s. An intent is *stalled* when that round begins, 1.8 s after the
 /// first. Rounds count in place of time, so that a pause of this process stalls no intent.
 const DOUBLINGS: u8 = 4;
 /// A stalled intent is dropped at this age. It must not outlive the tombstones of later deletes.
-pub(super) const GIVE_UP_AFTER: Duration = Duration::from_mins(5);
+pub(crate) const GIVE_UP_AFTER: Duration = Duration::from_mins(5);
 const _: () = assert!(GIVE_UP_AFTER.as_secs() < HINT_AGE_MAX.as_secs());
+
+/// The further time that the sender of a large or slow transaction has asked for.
+pub(super) fn delay_of<Key>(role: &Role<Key>) -> Duration {
+    let Role::Secondary(primary) = role else { return Duration::ZERO };
+    Duration::from_millis(primary.delay_ms.into()).min(LEASE_MAX)
+}
 
 /// When `voter` first looks at an intent that it places now. The sender of a secondary part gets time for the primary
 /// one, which may wait for a silent holder.
 pub(super) fn first_due<Key>(now: Mono, role: &Role<Key>, voter: VoterSet) -> Mono {
     match role {
-        Role::Secondary(..) => now + WITHOUT_VOTES + SILENCE + STAGGER * voter.trailing_zeros(),
+        Role::Secondary(_) => now + delay_of(role) + WITHOUT_VOTES + SILENCE + STAGGER * voter.trailing_zeros(),
         Role::Edit | Role::Primary => now + SILENCE + STAGGER * voter.trailing_zeros().saturating_sub(1),
     }
 }
@@ -58,6 +63,12 @@ impl Commit {
         cx.intents.iter().any(|(_, intent)| intent.placed <= since && intent.rounds <= DOUBLINGS)
     }
 
+    /// Whether an earlier process of `node` may have voted for an intent that is not stalled. A resync from this copy
+    /// would miss its effect, and `node` would then vote for another one.
+    pub(crate) fn has_lost_vote_of(cx: &Context, node: NodeId) -> bool {
+        cx.intents.iter().any(|(_, intent)| intent.lost & intent.voters.bit(node) != 0 && intent.rounds <= DOUBLINGS)
+    }
+
     /// The timer of a key's intent has fired.
     pub(super) fn on_overdue(&mut self, cx: &mut Context, hash: KeyHash, out: &mut dyn ShardOutbox) {
         self.advance(cx, hash, out);
@@ -67,7 +78,7 @@ impl Commit {
         // A proposer that is busy, but alive, would get a recovery for each of its attempts.
         let is_heard =
             |(shard, it): (&PeerShard, &Proposer)| shard.node == voters.proposer() && now < it.heard_at + SILENCE;
-        let is_secondary = matches!(intent.role, Role::Secondary(..));
+        let is_secondary = matches!(intent.role, Role::Secondary(_));
         let is_on_time = match own {
             Some(own) => age < DEADLINE_MAX && own.is_moving(cx, hash),
             None => !is_secondary && age < WRITE_TIMEOUT && self.proposers.iter().any(is_heard),
@@ -76,6 +87,7 @@ impl Commit {
             || !is_secondary && self.outcomes.is_forgotten(attempt)
             || !voters.is_majority(voters.members(cx, |_| true));
         if is_hopeless {
+            cx.stats.parts_abandoned += u64::from(is_secondary);
             return self.end(cx, hash, None);
         }
         // Of two voters, the other one decides nothing alone.
@@ -88,9 +100,9 @@ impl Commit {
         }
         intent.rounds = intent.rounds.saturating_add(1);
         intent.due = next_due(now, intent.rounds, me);
-        if is_sloppy && intent.rounds > DOUBLINGS && std::mem::take(&mut intent.is_blocking) {
-            cx.doubt_keys(hash);
-            cx.wake_waiters(hash);
+        if is_sloppy && intent.rounds > DOUBLINGS && intent.is_blocking {
+            self.freed.extend(intent.keys.iter().map(|key| key.hash));
+            cx.stop_blocking(hash);
         }
         own.into_iter().for_each(|own| own.count_silence(cx, hash));
         if (needs_proposer || is_secondary) && own.is_some_and(|own| !own.has_promised) {
@@ -157,6 +169,14 @@ impl Commit {
         }
         // A promise shows an intent, as a yes vote does. The sender asks again.
         if cx.promises.has_barrier() {
+            return;
+        }
+        // An earlier process may have accepted an outcome. So the others decide, unless they cannot.
+        if cx.may_have_lost_votes(attempt.hlc.wall())
+            && attempt.actor != cx.config.actor
+            && cx.replica.copies(namespace) > 2
+            && round_of(ballot) <= DOUBLINGS.into()
+        {
             return;
         }
         let report = match self.outcomes.entry(cx, attempt, hash).map(|acceptor| acceptor.promise(ballot)) {

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::context::gate::intents::RECORD_BYTES;
 use crate::context::ledger::Account;
 use crate::time::Mono;
-use crate::wire::commit::{ReplyRecord, RequestId};
+use crate::wire::commit::{RECORD_KEPT_FOR, ReplyRecord, RequestId};
 use std::collections::BTreeMap;
 
 /// The records may take the memory limit divided by this. Beyond that, the retry of the oldest gets `Unknown`.
@@ -17,6 +17,7 @@ const SHARE: u64 = 32;
 const BYTES_EACH: u64 = RECORD_BYTES / 2;
 /// The table admits one sender for so many bytes of its share. An idle one takes less than half of them.
 const SENDER_SHARE_BYTES: u64 = 8 * BYTES_EACH;
+const _: () = assert!(RECORD_KEPT_FOR.as_secs() >= 2 * GIVE_UP_AFTER.as_secs(), "a secondary part asks that long");
 
 #[derive(Debug, Default)]
 struct SenderRecords {
@@ -98,7 +99,7 @@ impl Replies {
     /// Forgets the senders for which no retry and no secondary part can ask any more.
     pub(super) fn expire(&mut self, cx: &mut Context) {
         let now = cx.now.mono;
-        for (_, mut sender) in self.0.extract_if(.., |_, it| it.used_at + 2 * GIVE_UP_AFTER <= now) {
+        for (_, mut sender) in self.0.extract_if(.., |_, it| it.used_at + RECORD_KEPT_FOR <= now) {
             cx.ledger.subtract(Account::Replies, BYTES_EACH + sender.end_below(u64::MAX));
         }
     }
@@ -116,7 +117,7 @@ mod tests {
         };
         let mut replies = Replies([(1, sender(2, 1)), (2, sender(100, 1)), (3, sender(1, 1_000))].into());
         let kept = |replies: &Replies, sender, number| {
-            replies.find(RequestId { sender, number, open_before: 0, is_retry: false }).unwrap().reply.len()
+            replies.find(RequestId { sender, number, ..RequestId::default() }).unwrap().reply.len()
         };
         assert_eq!(replies.drop_oldest(1), 1_000);
         assert_eq!([kept(&replies, 3, 1), kept(&replies, 2, 1)], [0, 1]);

@@ -5,7 +5,7 @@
 //! - A voter that says no serves the key under no read lease, until a quorum read has confirmed its copy.
 
 use super::recovery::first_due;
-use super::{Commit, send};
+use super::{Commit, chunks, send};
 use crate::context::Context;
 use crate::context::gate::intents::{KeyEffect, WriteIntent};
 use crate::context::voters::Voters;
@@ -17,6 +17,7 @@ use crate::replica::NamespaceRules;
 use crate::storage::{Full, Lookup, RECORD_SHARE};
 use crate::time::Mono;
 use crate::value::crdt::size_without_runs;
+use crate::value::large::Staged;
 use crate::value::{Body, Entry, Kind, OwnedEntry, Version};
 use crate::wire::commit::{AttemptId, CommitMessage, KeyChange, Objection, Prepare, ReplyRecord, Role, Vote};
 use crate::wire::peer::{KeyRef, ReplicaState};
@@ -51,6 +52,12 @@ pub(super) struct HeldVote {
 pub(crate) enum Unfit {
     TooLarge,
     Full(Full),
+}
+
+impl From<Unfit> for Objection {
+    fn from(unfit: Unfit) -> Self {
+        if matches!(unfit, Unfit::TooLarge) { Self::TooLarge } else { Self::Full }
+    }
 }
 
 /// Checks that this shard can store an effect. After the commit it is too late to refuse it.
@@ -124,36 +131,67 @@ fn check_base(cx: &Context, rules: &NamespaceRules, change: &KeyChange<'_>) -> R
     if is_stale || effect.and_then(is_refused).is_some() { Err(Objection::Conflict) } else { Ok(is_large) }
 }
 
-/// Checks that this copy of a partition may vote. `is_read`: the proposer reads the layout in which it is an owner.
-fn check_ready(cx: &Context, rules: &NamespaceRules, hash: KeyHash, is_read: bool) -> Result<(), Objection> {
+/// Checks that this copy of a partition may vote.
+fn check_ready(cx: &Context, rules: &NamespaceRules, hash: KeyHash, must_be_ready: bool) -> Result<(), Objection> {
     let partition = hash.partition(cx.config.partitions);
     match cx.state_under(rules, partition) {
         _ if !cx.has_partition(partition) => Err(Objection::OtherView),
         ReplicaState::Fallback => Err(Objection::OtherView),
-        // No read relies on the other layout before its owners are ready.
-        ReplicaState::Syncing | ReplicaState::SloppyOnly if is_read => Err(Objection::Unready),
+        ReplicaState::Syncing | ReplicaState::SloppyOnly if must_be_ready => Err(Objection::Unready),
         ReplicaState::Ready | ReplicaState::Syncing | ReplicaState::SloppyOnly => Ok(()),
     }
 }
 
+/// Whether this copy may have evicted the base. It then shows no older value, and need not store the effect at once.
+fn has_evicted(cx: &Context, rules: &NamespaceRules, KeyChange { key, base, .. }: &KeyChange<'_>) -> bool {
+    let evicted = cx.replica.watermarks(rules.slot, key.hash.partition(cx.config.partitions)).evicted;
+    match cx.replica.peek(rules.slot, key.hash, key.key) {
+        Lookup::Ghost(_) => true,
+        Lookup::Absent => evicted >= *base && *base > cx.replica.flushed(rules.slot),
+        Lookup::Found(_) | Lookup::Cold(_) => false,
+    }
+}
+
 /// Checks one key of a `Prepare`. Returns it for the intent, and whether this copy is behind.
-fn check_key(cx: &mut Context, rules: &NamespaceRules, change: &KeyChange<'_>) -> Result<(KeyEffect, bool), Objection> {
-    let key = &change.key;
-    if cx.intents.covering(key.hash).is_some() || cx.locks.contains(key.hash) {
+fn check_key(
+    cx: &mut Context,
+    rules: &NamespaceRules,
+    prepare: &Prepare<'_>,
+    change: &KeyChange<'_>,
+) -> Result<(KeyEffect, bool), Objection> {
+    let (key, holder, is_part) = (&change.key, prepare.terms.holder, prepare.role.is_part());
+    // The proposer has obeyed the lock of its own copy. A lock here may have come only since, and must not starve it.
+    if cx.intents.covering(key.hash).is_some() || is_part && cx.open_writes.is_deciding(key.hash) {
         return Err(Objection::Conflict);
     }
-    let is_behind = check_base(cx, rules, change)?;
+    let mut is_behind = check_base(cx, rules, change)?;
     let effect = match &change.effect {
         Some(patch) if change.is_patch => Some(cx.replica.patched(rules.slot, key, patch).ok_or(Objection::Conflict)?),
         effect => effect.as_ref().map(OwnedEntry::from),
     };
-    let entry = effect.as_ref().map(OwnedEntry::as_entry);
-    match entry.as_ref().map_or(Ok(()), |entry| check_fits(cx, rules, key, entry)) {
-        Ok(()) => {}
-        Err(Unfit::TooLarge) => return Err(Objection::TooLarge),
-        Err(Unfit::Full(_)) => return Err(Objection::Full),
+    let mut checked = KeyEffect::new(key, change.base, effect);
+    let entry = checked.effect.as_ref().map(OwnedEntry::as_entry);
+    entry.iter().try_for_each(|entry| check_fits(cx, rules, key, entry))?;
+    match (change.chunk.as_ref().zip(holder), entry) {
+        (None, _) => {}
+        (Some((chunk, holder)), None) => is_behind = !chunks::add(cx, (rules.slot, key), (holder, change.base), chunk)?,
+        (Some((last, holder)), Some(entry)) => {
+            let staged = chunks::finish(cx, key, holder, last).filter(|_| entry.is_large());
+            let is_same = |it: &Staged| it.value(&cx.replica.setting(key)).is_some_and(|it| it.0 == entry.value());
+            checked.elements = staged.filter(is_same).map(|staged| Box::new(staged.into_large()));
+            is_behind = if entry.is_large() { checked.elements.is_none() } else { is_behind };
+        }
     }
-    Ok((KeyEffect { hash: key.hash, key: KeyBytes::from(key.key), base: change.base, effect }, is_behind))
+    // A reader would find some effects here before the others.
+    if is_part
+        && is_behind
+        && !has_evicted(cx, rules, change)
+        && !entry.is_some_and(|entry| cx.replica.stores_at_once(rules.slot, key, &entry))
+    {
+        cx.mark_urgent(key.hash);
+        return Err(Objection::Unready);
+    }
+    Ok((checked, is_behind && !is_part))
 }
 
 impl Commit {
@@ -181,6 +219,14 @@ impl Commit {
             self.try_intent(cx, from, attempt, prepare).map_or_else(Vote::No, |is_behind| Vote::Yes { is_behind })
         };
         let writes = !prepare.records.is_empty() || prepare.changes().flatten().any(|change| change.effect.is_some());
+        if let Some(holder) = prepare.terms.holder.filter(|_| writes) {
+            prepare.changes().flatten().for_each(|change| cx.unlock(change.key.hash, holder));
+        }
+        if prepare.terms.script_time > 0 {
+            for change in prepare.changes().flatten().filter(|change| change.effect.is_some()) {
+                cx.writers_times.record(cx.replica.wall(cx.now), change.key.hash, prepare.terms.script_time);
+            }
+        }
         match vote {
             _ if !writes => {}
             Vote::Yes { is_behind } if cx.promises.has_barrier() => {
@@ -208,9 +254,14 @@ impl Commit {
         let rules = admitted.map_err(|_| Objection::OtherView)?;
         let voters = voters_of(cx, from, &rules, prepare).ok_or(Objection::OtherView)?;
         let me = Some(voters.bit(cx.view.me)).filter(|me| *me != 0).ok_or(Objection::OtherView)?;
-        check_ready(cx, &rules, hash, voters.readers() & me != 0)?;
+        // No read relies on the other layout before its owners are ready.
+        let must_be_ready = voters.readers() & me != 0 && !prepare.terms.is_lowered;
+        check_ready(cx, &rules, hash, must_be_ready)?;
+        if ReplyRecord::all(prepare.records).any(|record| cx.abstains(&voters, record.id)) {
+            return Err(Objection::Unready);
+        }
         let is_decided_elsewhere = self.outcomes.is_forgotten(attempt) || self.outcomes.get(attempt, hash).is_some();
-        if is_decided_elsewhere || cx.intents.covering(hash).is_some() {
+        if is_decided_elsewhere || cx.may_have_lost_votes(attempt.hlc.wall()) || cx.intents.covering(hash).is_some() {
             return Err(Objection::Conflict);
         }
         let mut changes = SmallVec::<KeyChange<'_>, 16>::new();
@@ -228,9 +279,9 @@ impl Commit {
         let (mut keys, mut is_behind) = (SmallVec::<KeyEffect, 1>::with_capacity(changes.len()), false);
         for change in &changes {
             if role.is_part() {
-                check_ready(cx, &rules, change.key.hash, true)?;
+                check_ready(cx, &rules, change.key.hash, must_be_ready)?;
             }
-            let (key, lags) = check_key(cx, &rules, change)?;
+            let (key, lags) = check_key(cx, &rules, prepare, change)?;
             is_behind |= lags;
             keys.push(key);
         }
@@ -242,8 +293,8 @@ impl Commit {
             }
             (Role::Edit, [key]) if key.hash == hash => {}
             (Role::Edit, _) => return Err(Objection::OtherView),
-            // A reader would find some effects here before the others.
-            _ if is_behind => return Err(Objection::Unready),
+            // It has staged a chunk.
+            _ if prepare.records.is_empty() => return Ok(false),
             _ => {}
         }
         let bytes = WriteIntent::bytes_for(keys.iter(), prepare.records);
@@ -261,6 +312,7 @@ impl Commit {
             due: first_due(now, &role, me),
             rounds: 0,
             is_blocking: true,
+            lost: 0,
         };
         self.wake_at(intent.due);
         cx.place_intent(hash, intent, bytes);

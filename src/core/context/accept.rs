@@ -37,8 +37,6 @@ pub(crate) enum Source {
     Current(Hlc),
     /// It may be older than its message.
     Delayed,
-    /// As `Delayed`, for the effect of a committed transaction. It may use the cache reserve.
-    Effect,
     /// As `Current`, for the effect of a committed attempt. It may use the cache reserve.
     Commit(Hlc),
 }
@@ -100,7 +98,7 @@ impl Context {
         {
             return Replicated::superseded(version, None);
         }
-        let reserve = if matches!(source, Source::Effect | Source::Commit(_)) { Reserve::Use } else { Reserve::Half };
+        let reserve = if matches!(source, Source::Commit(_)) { Reserve::Use } else { Reserve::Half };
         let Some(put) = self.merge_entry(slot, key, entry, reserve) else {
             // The held copy has a later mutation than this string or tombstone. With a new version it needs no join.
             let held = self.replica.held(slot, key).filter(|_| Kind::of_value(entry.value()).is_none());

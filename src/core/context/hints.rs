@@ -65,8 +65,7 @@ impl Context {
         // The only member of a mesh has no writes in flight to other nodes.
         let settled = if self.view.members.len() == 1 { at } else { Hlc::at(self.wall() - HORIZON_LAG) };
         let oldest = self.hints.oldest(|namespace| self.never_evicts(namespace));
-        let below =
-            oldest.map(|it| it.hlc).into_iter().chain(self.oldest_log.get(self.now.mono)).fold(settled, Hlc::min);
+        let below = oldest.map_or(settled, |oldest| oldest.hlc.min(settled));
         self.horizon.raise(CollectionWatermark { below, at });
         below
     }

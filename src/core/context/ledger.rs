@@ -14,7 +14,6 @@ pub(crate) enum Account {
     SendQueue,
     /// The writes that this node relays as a fallback.
     Relays,
-    BatchLog,
     Regions,
     Leases,
     /// The commit's intents, outcomes and reply records.

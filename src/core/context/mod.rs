@@ -33,13 +33,13 @@ pub(crate) mod leases;
 pub(crate) mod ledger;
 mod losses;
 mod memory;
-mod oldest_log;
 pub(crate) mod open_writes;
 pub(crate) mod ownership;
 pub(crate) mod peers;
 pub(crate) mod pulls;
 pub(crate) mod readiness;
 pub(crate) mod routes;
+mod script_times;
 pub(crate) mod send_windows;
 pub(crate) mod snapshots;
 pub(crate) mod voters;
@@ -60,7 +60,7 @@ use crate::stats::ShardStats;
 use crate::storage::{CollectionWatermark, ExportList};
 use crate::tier::hidden::HiddenStubs;
 use crate::tier::in_use::InUse;
-use crate::time::{Now, Wall};
+use crate::time::{Mono, Now, Wall};
 use crate::view::View;
 use crate::wire::client::{QuorumInfo, Status};
 use crate::wire::peer::{Replicated, ReplicationKind};
@@ -106,6 +106,8 @@ pub(crate) struct Context {
     pub(crate) has_commit: bool,
     /// Another member has been up since this process began.
     pub(crate) has_met_member: bool,
+    /// When this process got its first layout. It knows no vote from before.
+    votes_since: Option<Mono>,
     pub(crate) waiters: WaitQueue,
     pub(crate) hints: HintStore,
     pub(crate) hidden: HiddenStubs,
@@ -117,7 +119,7 @@ pub(crate) struct Context {
     pub(crate) stats: ShardStats,
     /// The hint horizon that this shard has promised.
     horizon: CollectionWatermark,
-    pub(crate) oldest_log: oldest_log::OldestLog,
+    pub(crate) writers_times: script_times::WritersTimes,
     in_use: InUse,
     events: VecDeque<Event>,
 }
@@ -166,6 +168,7 @@ impl Context {
             intents: WriteIntents::default(),
             has_commit: false,
             has_met_member: false,
+            votes_since: None,
             waiters: WaitQueue::default(),
             hints: hints::new_store(&config),
             hidden: HiddenStubs::default(),
@@ -178,7 +181,7 @@ impl Context {
             ledger: Ledger::default(),
             stats: ShardStats::default(),
             horizon: CollectionWatermark::default(),
-            oldest_log: Default::default(),
+            writers_times: Default::default(),
             in_use: InUse::default(),
             events: VecDeque::new(),
             config,
@@ -206,6 +209,7 @@ impl Context {
         let has_peer = view.members.iter().any(|member| member.node != view.me && member.knows(Feature::Commit));
         let is_known = self.has_commit || has_peer || view.is_on(Feature::Commit) || view.all_know(Feature::Commit);
         self.has_commit = is_known && !view.has_member_without_commit();
+        self.votes_since = self.votes_since.or(view.ring.as_ref().map(|_| self.now.mono));
         self.has_met_member |= view.members.iter().any(|member| member.up && member.node != view.me);
         std::mem::replace(&mut self.view, Arc::new(view.clone()))
     }

@@ -25,6 +25,8 @@ struct OpenWrite {
     /// The version that it has replaced, if it is a plain write.
     replaced: Version,
     is_plain: bool,
+    /// It is the read of an edit that this node decides without the commit.
+    is_deciding: bool,
     kept: Option<Box<OwnedEntry>>,
     has_readers: bool,
     shown: Shown,
@@ -79,6 +81,7 @@ impl OpenWrites {
             awaited: Version::ZERO,
             replaced: Version::ZERO,
             is_plain: false,
+            is_deciding: false,
             kept: None,
             has_readers: false,
             shown: Shown::No,
@@ -95,6 +98,7 @@ impl OpenWrites {
             awaited: awaited.unwrap_or(Version::ZERO),
             replaced: Version::ZERO,
             is_plain: false,
+            is_deciding: false,
             kept,
             has_readers: false,
             shown: Shown::No,
@@ -109,6 +113,17 @@ impl OpenWrites {
     pub(crate) fn note_replaced(&mut self, index: u16, replaced: Option<Version>) {
         let write = &mut self.writes[usize::from(index)];
         (write.is_plain, write.replaced) = (replaced.is_some(), replaced.unwrap_or_default());
+    }
+
+    /// Marks the read of an edit that this node decides without the commit.
+    pub(crate) fn note_deciding(&mut self, index: u16) {
+        self.writes[usize::from(index)].is_deciding = true;
+    }
+
+    /// Whether such an edit of a key is open. No vote would keep it and a part from building on one version.
+    #[inline]
+    pub(crate) fn is_deciding(&self, hash: KeyHash) -> bool {
+        self.of(hash).any(|index| self.writes[usize::from(index)].is_deciding)
     }
 
     /// Whether all versions of a key above `older`, up to `held`, are unacknowledged plain writes.

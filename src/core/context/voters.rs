@@ -9,6 +9,8 @@ use crate::limits::COPIES_MAX;
 use crate::owners::is_up;
 use crate::replica::NamespaceRules;
 use crate::ring::Ring;
+use crate::time::Wall;
+use crate::wire::commit::RequestId;
 use smallvec::SmallVec;
 
 /// Some voters, with a bit for each position.
@@ -45,7 +47,7 @@ impl Voters {
                 });
                 set | 1 << at.min(VoterSet::BITS as usize - 1)
             });
-            (set, u32::from(quorum).max(set.count_ones() / 2 + 1).min(set.count_ones()))
+            (set, u32::from(quorum.max(1)).min(set.count_ones()))
         });
         Self { nodes, layouts }
     }
@@ -118,9 +120,26 @@ impl Voters {
 }
 
 impl Context {
+    /// Whether an earlier process of this node may have voted on something that began at this mesh time. A
+    /// restart takes longer than the clocks of two nodes differ.
+    pub(crate) fn may_have_lost_votes(&self, began: Wall) -> bool {
+        self.votes_since.is_none_or(|since| began + self.now.mono.since(since) < self.wall())
+    }
+
+    /// Whether this node leaves a request to the other voters, because it may have lost its record. If each quorum
+    /// needs this node, any two of them share another voter too, unless it is the only one.
+    pub(crate) fn abstains(&self, voters: &Voters, id: RequestId) -> bool {
+        self.may_have_lost_votes(id.began) && voters.is_quorum(!voters.bit(self.view.me))
+    }
+
     /// The voters of an attempt of this node; `None` unless it owns the key in the layout that is read.
     pub(crate) fn voters(&self, rules: &NamespaceRules, partition: PartitionId) -> Option<Voters> {
+        self.voters_with(rules, partition, commit_quorum(rules))
+    }
+
+    /// As `voters`, with another quorum.
+    pub(crate) fn voters_with(&self, rules: &NamespaceRules, partition: PartitionId, quorum: u8) -> Option<Voters> {
         let rings = (self.view.ring.as_deref()?, self.view.other_layout.as_deref());
-        Voters::of(self.view.me, rings, (partition, rules.n), commit_quorum(rules))
+        Voters::of(self.view.me, rings, (partition, rules.n), quorum)
     }
 }

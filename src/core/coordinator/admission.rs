@@ -11,7 +11,7 @@ use super::local::votes::VoteRequest;
 use super::mutation::check_owner;
 use super::reply::{deliver, locked_reply};
 use super::request::{ConditionalOp, ConditionalWrite, QuorumSpec, Refused, RequestKey, Task, refused};
-use super::transactions::steps::known_step;
+use super::transactions::steps::{answer_rules, known_step};
 use super::write::{Expiry, NewWrite};
 use crate::context::Context;
 use crate::context::gate::{LockPassage, Passage};
@@ -112,10 +112,7 @@ impl Coordinator {
             _ if request.options.id.is_none_or(|id| !id.is_retry) && reject_late(cx, origin, request.options, out) => {
                 return;
             }
-            Intent::Step(_, Some(step)) => match self.answer_step_here(cx, origin, request, step, out) {
-                Some(answered) => answered,
-                None => self.route(cx, origin, classified, None, out),
-            },
+            Intent::Step(_, Some(Step::Peek { wants_value: false })) => answer_rules(cx, origin, request, out),
             _ => self.route(cx, origin, classified, None, out),
         };
         on_begun(cx, origin, begun, out);
@@ -215,16 +212,8 @@ impl Coordinator {
             return None;
         }
         let is_fit = self.is_fit(cx);
-        // Any owner can end a lock that its copy has, so a commit need not wait for a dead owner.
-        if is_fit
-            && matches!(classified.intent, Intent::Step(_, Some(Step::Write { id, .. })) if cx.locks.is_held_by(subject.hash, id))
-        {
-            return None;
-        }
         node_ahead(cx, subject, origin).or_else(|| {
-            if let Some(proposer) =
-                subject.commits.then(|| self.proposer(cx, origin, subject, &classified.intent)).flatten()
-            {
+            if let Some(proposer) = subject.commits.then(|| self.proposer(cx, origin, subject)).flatten() {
                 return Some(proposer).filter(|proposer| Some(*proposer) != cx.routes.me());
             }
             // A forwarding node considers this one the first live owner. Forwarding again could cause a loop.
@@ -263,7 +252,7 @@ impl Coordinator {
             Intent::Mutate { mutation, new_ttl } => self.admit_mutation(cx, route, mutation, new_ttl)?,
             Intent::Query(query) => self.admit_mutation(cx, route, query, Ttl::Default)?,
             Intent::Step(bytes, step) => {
-                return self.start_step(cx, route, task, (bytes, known_step(step)?), quorum, out);
+                return self.start_step(cx, route, task, (bytes, known_step(cx, step)?), quorum, out);
             }
             Intent::Inspect | Intent::List { .. } | Intent::Vote { .. } => {
                 unreachable!("it is answered before anything is coordinated")

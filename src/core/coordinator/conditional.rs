@@ -1,7 +1,7 @@
 //! Conditional writes: checks the condition on the result of a quorum read, and writes (coordinator/README.md,
 //! "Conditional writes").
 //!
-//! `primary` chooses the node that decides. A write that meets another decision or a lock during its read starts again.
+//! `primary` chooses the node that decides. A write that meets another decision during its read starts again.
 
 pub(super) mod evaluation;
 mod merge_rules;
@@ -15,7 +15,8 @@ use super::mutation::evaluate_mutation;
 use super::reply::{count_lookup, deliver, deliver_found, locked_reply};
 use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, Task, refused};
 use super::timeouts::WRITE_BYTES;
-use super::transactions::steps::{give_up_lock, merge_found, undo_renewal};
+use super::transactions::locks::unlock;
+use super::transactions::steps::{evaluate_apply, merge_found};
 use super::write::{Expiry, NewWrite};
 use crate::context::Context;
 use crate::context::ledger::Account;
@@ -28,7 +29,6 @@ use crate::prediction::ReadKind;
 use crate::region::Cause;
 use crate::replica::{Advance, Stamp};
 use crate::storage::{LocalCopy, Lookup, is_flushed};
-use crate::transaction::step::{self, Step, Urgency};
 use crate::value::crdt::counted;
 use crate::value::field_expiry::is_read_of;
 use crate::value::join::wins;
@@ -73,21 +73,14 @@ pub(super) struct ReadResult<'a> {
     /// The newest version that the quorum holds or may have forgotten.
     pub(super) known: Version,
     pub(super) quorum_info: QuorumInfo,
-    /// The members that answered hold different versions.
-    pub(super) is_divergent: bool,
     /// No other owner was asked, because of a lease.
     pub(super) is_leased: bool,
 }
 
 impl ConditionalWrite {
-    /// Whether it writes an effect of a transaction that has committed.
-    pub(super) fn is_effect(&self) -> bool {
-        matches!(&self.change, ConditionalOp::Step { step, lock: Some(_) } if step::writes(step))
-    }
-
     /// Whether it asks for a lock.
     pub(super) fn is_lock(&self) -> bool {
-        matches!(&self.change, ConditionalOp::Step { step, .. } if step::is_lock(step))
+        self.change.lock().is_some()
     }
 
     /// The request as it has arrived.
@@ -102,31 +95,9 @@ impl ConditionalWrite {
         }
     }
 
-    /// Whether its locks stay after a failure that will pass soon. A committed effect is retried, and no other
-    /// transaction may read the key before it. An overdue effect would block the key for minutes.
-    pub(super) fn keeps_lock(&self) -> bool {
-        !self.met_lock && self.is_timely_effect()
-    }
-
-    fn is_timely_effect(&self) -> bool {
-        let ConditionalOp::Step { step, .. } = &self.change else { return false };
-        matches!(Step::decode(step), Some(Step::Write { urgency: Urgency::Normal, .. }))
-    }
-
-    /// As `give_up_lock`, after a failure that will pass soon.
-    pub(super) fn release_until_retry(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
-        if !self.keeps_lock() {
-            self.give_up_lock(cx, subject, out);
-        }
-    }
-
-    /// Releases the lock that its read has taken, if it is a step with one. An effect keeps its earlier lease.
-    fn give_up_lock(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
-        match self.change.lock() {
-            Some((id, _)) if self.is_timely_effect() => undo_renewal(cx, subject, id, out),
-            Some((id, _)) => give_up_lock(cx, subject, id, out),
-            None => {}
-        }
+    /// Releases the lock that its read has taken, if it is a step with one.
+    pub(super) fn give_up_lock(&self, cx: &mut Context, subject: &RequestKey, out: &mut dyn ShardOutbox) {
+        self.change.lock().into_iter().for_each(|lock| unlock(cx, subject, lock.id, out));
     }
 }
 
@@ -142,12 +113,7 @@ impl Coordinator {
     ) {
         let (origin, subject) = (task.origin, &task.subject);
         // The deadline may have passed during the read, or while this process was paused.
-        if reject_late(cx, origin, subject.options, out) {
-            return;
-        }
-        // An effect whose lock has a quorum must not yield: the other lock cannot have been granted.
-        let is_effect = conditional.is_effect();
-        if (!is_effect || result.quorum_info.sloppy) && reject_locked(cx, origin, subject, conditional, out) {
+        if reject_late(cx, origin, subject.options, out) || reject_locked(cx, origin, subject, conditional, out) {
             return;
         }
         match with_btree(cx, subject, conditional, &result) {
@@ -156,10 +122,7 @@ impl Coordinator {
                 let own = own.as_ref().map(OwnedEntry::as_entry);
                 self.decide(cx, task, conditional, ReadResult { found: own.as_ref(), since: None, ..result }, out);
             }
-            InBTree::NotYet => {
-                conditional.release_until_retry(cx, subject, out);
-                on_begun(cx, origin, Err(is_being_joined()), out);
-            }
+            InBTree::NotYet => on_begun(cx, origin, Err(is_being_joined()), out),
         }
     }
 
@@ -230,7 +193,7 @@ impl Coordinator {
         draft: Option<Draft<'_>>,
     ) -> Result<Evaluation, Refused> {
         if let ConditionalOp::Step { step, .. } = &conditional.change {
-            return self.evaluate_apply(cx, subject, (step, conditional.careful), result);
+            return evaluate_apply(cx, subject, (step, conditional.careful), result);
         }
         let ReadResult { found, since, known, quorum_info, .. } = result;
         let wall = cx.replica.served_until(cx.now);
@@ -375,22 +338,6 @@ impl Coordinator {
         self.restart(cx, task, conditional.op(), decider, out);
     }
 
-    /// Leaves this write to `holder`, which decides on the key first, or has more of its large collection. An effect
-    /// keeps its locks, so that no other write comes before it.
-    pub(super) fn leave_to_holder(
-        &mut self,
-        cx: &mut Context,
-        task: &Task,
-        conditional: &ConditionalWrite,
-        holder: NodeId,
-        out: &mut dyn ShardOutbox,
-    ) {
-        if !conditional.is_effect() || conditional.met_lock {
-            conditional.give_up_lock(cx, &task.subject, out);
-        }
-        self.restart(cx, task, conditional.op(), Some(holder), out);
-    }
-
     /// Starts a request again, at `decider` if it can be forwarded.
     pub(super) fn restart(
         &mut self,
@@ -437,7 +384,7 @@ pub(super) fn written_since(
     since.map(|entry| OwnedEntry::from(&entry))
 }
 
-/// Returns `true` after rejecting a write, because another transaction has locked a replica. It gives up its own lock.
+/// Returns `true` after rejecting a write, because its read has met an intent or a lock. It gives up its own lock.
 pub(super) fn reject_locked(
     cx: &mut Context,
     origin: Origin,
@@ -451,12 +398,4 @@ pub(super) fn reject_locked(
     conditional.give_up_lock(cx, subject, out);
     deliver(origin, locked_reply(conditional.is_lock()), out);
     true
-}
-
-/// Whether a transaction has locked the key during the read of this write.
-pub(super) fn is_overtaken(cx: &Context, subject: &RequestKey, change: &ConditionalOp) -> bool {
-    match change.lock() {
-        Some((id, _)) => !cx.locks.is_held_by(subject.hash, id),
-        None => cx.locks.stops_edit(subject.hash, cx.view.me) && !change.is_query(),
-    }
 }

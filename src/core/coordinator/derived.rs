@@ -84,6 +84,11 @@ impl ReadProof {
         Self { is_current: false, ..self }
     }
 
+    /// The number of the key's owners.
+    pub(super) fn copies(self) -> u8 {
+        self.copies
+    }
+
     /// The advance for a touch, and for mutations that depend on the value.
     pub(super) fn advance(self) -> Advance {
         if self.is_current { Advance::ToClock } else { Advance::Ticks(0) }

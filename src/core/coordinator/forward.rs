@@ -6,14 +6,11 @@
 //! `HOPS_MAX` hops.
 
 use super::Coordinator;
-use super::edits::{knows_commit, without_commit};
+use super::edits::{is_resolve_id, knows_commit, without_commit};
 use super::flow::{ends_flight, meter};
 use super::in_flight::Operation;
-use super::leased::holders::has_holder;
 use super::reply::deliver;
 use super::request::{Refused, RequestKey, Task, refused};
-use super::transactions::batch_log::BatchLog;
-use super::transactions::forwarded_lock::ForwardedLock;
 use crate::context::Context;
 use crate::context::send_windows::WindowKind;
 use crate::id::{KeyHash, NodeId};
@@ -41,8 +38,6 @@ pub(super) struct Forwarded {
     pub(super) is_edit: bool,
     /// Its sender can go on without the reply, so it ends as soon as the owner is silent or lost.
     pub(super) may_abandon: bool,
-    /// The lock that this node completes after a provisional grant.
-    pub(super) lock: Option<ForwardedLock>,
     /// The `RequestOptions::deadline` that the request came with. No extension passes it.
     pub(super) client_deadline: Option<Wall>,
     /// The request does not time out before this, because the owner may have a deadline until then.
@@ -159,34 +154,17 @@ impl Coordinator {
         // Only the client's own node has a vote that is as fresh as the request.
         let takes_vote = matches!(classified.intent, Intent::Step(bytes, _) if step::takes_vote(bytes));
         let wants_vote = is_embedded && (reads_first || takes_vote) && request.vote.is_none() && !subject.commits;
-        let is_lock = matches!(classified.intent, Intent::Step(bytes, _) if step::is_lock(bytes));
-        // A lock must also cover the holders of leases, which only the deciding owner asks.
-        let locks_here =
-            is_embedded && is_lock && !has_holder(cx, &subject, Some(cx.view.members[usize::from(to)].node));
-        let lock = if locks_here { self.lock_to_forward(cx, classified) } else { None };
-        let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { lock.map(|lock| lock.vote) };
-        // This node must lock the copy that has voted for a lock, so it drops a client's vote.
-        let vote = own_vote.as_ref().map(CarriedVote).or(request.vote.filter(|_| !is_lock));
+        let own_vote = if wants_vote { self.vote_to_carry(cx, classified) } else { None };
+        let vote = own_vote.as_ref().map(CarriedVote).or(request.vote);
         let (peer, options) = (cx.shard_of(to, subject.partition), subject.options);
         let may_abandon = is_embedded
-            && matches!(
-                classified.intent,
-                Intent::Query(_)
-                    | Intent::Step(_, Some(Step::Part(_) | Step::Peek { .. } | Step::Read { .. } | Step::Persist))
-            );
+            && match classified.intent {
+                Intent::Step(_, Some(step)) => !matches!(step, Step::Apply { .. } | Step::Try(_)),
+                intent => matches!(intent, Intent::Query(_)),
+            };
         let task = Task { origin, subject, deadline };
-        let forwarded = Forwarded {
-            task,
-            started: now,
-            to,
-            writes,
-            is_edit,
-            may_abandon,
-            lock,
-            client_deadline,
-            waits_until,
-            retry,
-        };
+        let forwarded =
+            Forwarded { task, started: now, to, writes, is_edit, may_abandon, client_deadline, waits_until, retry };
         let (id, parked) = self.requests.park(cx, Operation::Forwarded(forwarded), None);
         meter(cx, (id, &parked.task().subject), to, WindowKind::forward, bytes);
         cx.stats.forwarded += 1;
@@ -196,7 +174,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Another coordinator has answered a forwarded request, or the replay of a logged write.
+    /// Another coordinator has answered a forwarded request, or the `Resolve` of a secondary part.
     pub(crate) fn on_forward_reply(
         &mut self,
         cx: &mut Context,
@@ -204,13 +182,12 @@ impl Coordinator {
         reply: &Reply<'_>,
         out: &mut dyn ShardOutbox,
     ) {
-        if BatchLog::is_replay(reply.id) {
-            self.on_replay_reply(cx, reply);
+        if is_resolve_id(reply.id) {
             return self.on_resolved(cx, reply, out);
         }
         let id = OperationId(reply.id);
         match self.requests.get(id) {
-            Some(Operation::Forwarded(Forwarded { task, started, to, lock, retry, .. }))
+            Some(Operation::Forwarded(Forwarded { task, started, to, retry, .. }))
                 if cx.member_of(from) == Some(*to) =>
             {
                 // The reply that follows an early one was held back, so it is no sample of the latency.
@@ -227,8 +204,7 @@ impl Coordinator {
                 if retry.is_some() {
                     return self.on_retryable_reply(cx, id, reply, out);
                 }
-                let completed = lock.as_ref().map(|lock| self.complete_lock(cx, (&task.subject, lock), from, reply));
-                deliver(task.origin, completed.unwrap_or(*reply), out);
+                deliver(task.origin, *reply, out);
                 self.requests.remove(cx, id);
             }
             Some(Operation::DirectRead(_)) => {

@@ -397,7 +397,6 @@ mod tests {
             to: 0,
             writes: false,
             is_edit: false,
-            lock: None,
             client_deadline: None,
             waits_until: Mono(0),
         };

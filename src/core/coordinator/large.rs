@@ -8,7 +8,7 @@ pub(super) mod drafts;
 
 use super::conditional::ReadResult;
 use super::read_quorum::ReadQuorum;
-use super::reply::{count_lookup, deliver_read};
+use super::reply::{count_get, deliver_read};
 use super::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, refused};
 use crate::context::Context;
 use crate::id::NodeId;
@@ -17,6 +17,7 @@ use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::prediction::ReadKind;
 use crate::storage::{NamespaceSlot, Reserve, is_flushed};
+use crate::transaction::effect::Effect;
 use crate::transaction::step::Step;
 use crate::value::field_expiry::visible_fields;
 use crate::value::large::Rejection;
@@ -64,11 +65,6 @@ pub(super) fn needs_btree(cx: &Context, key: &KeyRef<'_>, entry: Option<&Entry<'
         || cx.replica.moves_into_btree(key, entry.map_or(0, |entry| entry.body.len()), mutation)
 }
 
-/// As `needs_btree`, for the local entry.
-pub(super) fn is_for_btree(cx: &Context, slot: NamespaceSlot, key: &KeyRef<'_>, mutation: &[u8]) -> bool {
-    needs_btree(cx, key, cx.replica.held(slot, key).as_ref(), mutation)
-}
-
 /// Joins an entry that a read has found into the local copy. Returns whether the copy includes it now.
 pub(super) fn catch_up(cx: &mut Context, subject: &RequestKey, found: &Entry<'_>) -> bool {
     let (slot, key) = (subject.slot, subject.key_ref());
@@ -90,7 +86,7 @@ pub(super) fn with_btree(
     let mutation = match &conditional.change {
         ConditionalOp::Mutate { mutation, .. } => &mutation[..],
         ConditionalOp::Step { step, .. } => match Step::decode(step) {
-            Some(Step::Apply { effect, .. } | Step::Write { effect, .. }) => effect.delta().unwrap_or_default(),
+            Some(Step::Apply { effect: Effect::Delta(delta), .. }) => delta,
             _ => &[],
         },
         ConditionalOp::Put { .. } | ConditionalOp::Delete | ConditionalOp::Touch { .. } | ConditionalOp::Refresh => &[],
@@ -158,5 +154,5 @@ pub(super) fn answer_large(
         None => held,
     });
     let hit = deliver_read(origin, entry.as_ref(), wall, quorum_info, out);
-    count_lookup(cx, key.hash, ReadKind::Get, hit);
+    count_get(cx, (key.hash, options), ReadKind::Get, hit);
 }

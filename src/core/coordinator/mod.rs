@@ -12,7 +12,7 @@
 //! - `edits`: writes that depend on the current value, through the commit
 //! - `primary`, `takeover`, `conditional`, `mutation`, `derived`: their commands, and the way without the commit
 //! - `reclaim`: mutations that remove dead elements
-//! - `transactions`: the steps of transactions, and their batch logs
+//! - `transactions`: the steps of transactions, and their locks
 //! - `large`: requests for a large collection that the local copy may lack
 //! - `leased`: reads under leases, and the requests that wait for their holders
 //! - `local`: requests that the local copy answers alone
@@ -79,8 +79,6 @@ use reply::answer_failure;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use timeouts::{Timer, TimerKind};
-use transactions::batch_log::BatchLog;
-use transactions::script_times::WritersTimes;
 use write::Write;
 use write_quorum::WriteResponse;
 
@@ -95,8 +93,6 @@ pub(crate) struct Coordinator {
     has_new_waiter: bool,
     precedence: PrimaryState,
     repairs: RepairBudget,
-    batch_log: BatchLog,
-    writers_times: WritersTimes,
     uses: Striped<Uses>,
     hot_keys: Arc<HotKeys>,
     /// The number of reads that `hot_keys` has seen.
@@ -113,8 +109,6 @@ impl Coordinator {
             has_new_waiter: false,
             precedence: PrimaryState::default(),
             repairs: RepairBudget::default(),
-            batch_log: BatchLog::new(cx.config.actor.0),
-            writers_times: WritersTimes::default(),
             uses: Striped::default(),
             hot_keys: Arc::default(),
             remote_reads: 0,
@@ -126,9 +120,9 @@ impl Coordinator {
         self.hot_keys = hot_keys;
     }
 
-    /// The numbers of requests in flight, and of batch logs.
-    pub(crate) fn open(&self) -> (usize, usize) {
-        (self.requests.len() + self.edits.len(), self.batch_log.len())
+    /// The number of requests in flight.
+    pub(crate) fn open(&self) -> usize {
+        self.requests.len() + self.edits.len()
     }
 
     /// Whether half of the slots for requests are taken. Background work then yields to clients.
@@ -167,11 +161,6 @@ impl Coordinator {
         self.requests.coordinated().map(|(task, _)| task.subject.partition).collect()
     }
 
-    /// Whether this node keeps a batch log that it got at or before `since`.
-    pub(crate) fn has_log_since(&self, since: Mono) -> bool {
-        self.batch_log.any_since_before(since)
-    }
-
     /// Whether a write of a key with this hash is in flight, and no other node has stored it yet.
     pub(crate) fn has_lone_write(&self, cx: &Context, hash: KeyHash) -> bool {
         let mut writes = cx.open_writes.of(hash).filter_map(|index| self.requests.at(index));
@@ -184,10 +173,7 @@ impl Coordinator {
 
     /// When a timer is due next.
     pub(crate) fn next_due(&self) -> Option<Mono> {
-        [self.requests.next_due(), self.edits.next_due(), self.batch_log.next_due(), self.send_queue.next_due()]
-            .into_iter()
-            .flatten()
-            .min()
+        [self.requests.next_due(), self.edits.next_due(), self.send_queue.next_due()].into_iter().flatten().min()
     }
 
     /// Fires all request timers that are due.
@@ -263,7 +249,7 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) {
         if let Some(node) = cx.view.members.get(usize::from(member)).map(|member| member.node) {
-            self.with_commit(cx, out, |commit, _, _| commit.on_link_lost(node));
+            self.with_commit(cx, out, |commit, cx, _| commit.on_link_lost(cx, node));
         }
         for id in self.requests.ids() {
             if !(may_answer

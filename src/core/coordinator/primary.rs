@@ -129,6 +129,7 @@ impl Coordinator {
             let next = self.first_live(cx, owners, me, true).filter(|next| Some(*next) != me);
             if let Some(next) = next
                 && let Some(Operation::Read(Read { conditional: Some(conditional), .. })) = self.requests.get_mut(id)
+                && !conditional.is_lock()
             {
                 conditional.left_to = Some(cx.view.members[usize::from(next)].node.into());
             }
@@ -191,6 +192,7 @@ impl Coordinator {
                 self.requests.at_mut(index)
                 && task.subject.key_ref() == *key
                 && !conditional.is_refresh()
+                && !conditional.is_lock()
             {
                 if stands_before && may_stand(conditional, *started, cx.now.mono) {
                     gives_way = false;

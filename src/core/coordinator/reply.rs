@@ -3,6 +3,7 @@
 //! This file decides nothing. A reply borrows its value from the memtable or from a message, and never carries an
 //! expired value. An error has a message if its status is not specific enough.
 
+use super::request::RequestKey;
 use crate::context::{Context, Event};
 use crate::id::KeyHash;
 use crate::origin::Origin;
@@ -15,6 +16,7 @@ use crate::value::crdt::counted;
 use crate::value::field_expiry::visible_fields;
 use crate::value::merge_rules::string;
 use crate::value::{Body, Entry, Version};
+use crate::wire::RequestOptions;
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
 use crate::wire::peer::PeerMessage;
 use std::borrow::Cow;
@@ -26,14 +28,22 @@ const SHORT_BYTES: usize = 4 << 10;
 pub(super) fn answer_read(
     cx: &mut Context,
     origin: Origin,
-    hash: KeyHash,
+    subject: &RequestKey,
     found: Option<&Entry<'_>>,
     quorum_info: QuorumInfo,
     out: &mut dyn ShardOutbox,
 ) {
     let wall = cx.replica.served_until(cx.now);
     let hit = deliver_read(origin, found, wall, quorum_info, out);
-    count_lookup(cx, hash, ReadKind::QuorumGet, hit);
+    count_get(cx, (subject.hash, subject.options), ReadKind::QuorumGet, hit);
+}
+
+/// As `count_lookup`, unless the get only checks another one.
+#[inline]
+pub(super) fn count_get(cx: &mut Context, (hash, options): (KeyHash, RequestOptions), kind: ReadKind, hit: bool) {
+    if options.purpose.is_counted() {
+        count_lookup(cx, hash, kind, hit);
+    }
 }
 
 pub(super) fn count_lookup(cx: &mut Context, hash: KeyHash, kind: ReadKind, hit: bool) {

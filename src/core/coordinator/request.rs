@@ -1,19 +1,18 @@
 //! The description of a request that the paths of the coordinator share: its key, its quorums, and its refusal.
 
-use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId, PartitionId, TransactionId};
+use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId, PartitionId};
 use crate::namespace::Mode;
 use crate::origin::Origin;
 use crate::replica::NamespaceRules;
 use crate::scratch::Scratch;
 use crate::storage::NamespaceSlot;
 use crate::time::Mono;
-use crate::transaction::step;
+use crate::transaction::step::{self, LockRequest};
 use crate::value::mutation::is_query;
 use crate::wire::client::{Condition, Consistency, Op, Quorum, Request, Status, Ttl};
 use crate::wire::peer::KeyRef;
 use crate::wire::request_options::RequestOptions;
 use std::borrow::Cow;
-use std::time::Duration;
 
 /// A request that this node coordinates: its caller, its key, and its deadline.
 #[derive(Debug)]
@@ -89,15 +88,13 @@ pub(super) struct ConditionalWrite {
     pub(super) careful: bool,
     /// The node that this write yields to, because it is about to decide on the same key. It is seldom set.
     pub(super) left_to: Option<Box<NodeId>>,
-    /// An owner has refused the read, because another node has locked its copy.
+    /// An owner has refused the read, because its copy has an intent, or the lock of an older transaction.
     pub(super) met_lock: bool,
-    /// Its lock has counted a carried vote. The voting copy is not locked yet.
-    pub(super) is_provisional: bool,
 }
 
 impl ConditionalWrite {
     pub(super) fn new(change: ConditionalOp, condition: Condition) -> Self {
-        Self { change, condition, careful: false, left_to: None, met_lock: false, is_provisional: false }
+        Self { change, condition, careful: false, left_to: None, met_lock: false }
     }
 
     pub(super) fn is_refresh(&self) -> bool {
@@ -123,8 +120,8 @@ pub(super) enum ConditionalOp {
     Touch { ttl: Ttl },
     /// A mutation of a typed value (`value::mutation`), or a query.
     Mutate { mutation: Scratch, new_ttl: Ttl },
-    /// A step of a transaction. With `lock`, its read locks the copies for this transaction and this time.
-    Step { step: Box<[u8]>, lock: Option<(TransactionId, Duration)> },
+    /// A step of a transaction. With `lock`, its read locks the copies.
+    Step { step: Box<[u8]>, lock: Option<Box<LockRequest>> },
     /// The read of a turn, for the edits that wait in it (`edits`).
     Refresh,
 }
@@ -141,8 +138,17 @@ impl ConditionalOp {
     }
 
     /// The lock that its read takes.
-    pub(super) fn lock(&self) -> Option<(TransactionId, Duration)> {
-        if let Self::Step { lock, .. } = self { *lock } else { None }
+    pub(super) fn lock(&self) -> Option<&LockRequest> {
+        if let Self::Step { lock, .. } = self { lock.as_deref() } else { None }
+    }
+
+    /// Whether it may change the entry.
+    pub(super) fn is_edit(&self) -> bool {
+        match self {
+            Self::Step { step, .. } => !step::is_repeatable(step),
+            Self::Refresh => false,
+            Self::Put { .. } | Self::Delete | Self::Touch { .. } | Self::Mutate { .. } => !self.is_query(),
+        }
     }
 
     /// The bytes that it buffers.

@@ -184,7 +184,6 @@ impl Coordinator {
             && !cx.promises.has_barrier()
         {
             answer_written(cx, &task, version, answer.as_deref(), &outcome, out);
-            cx.locks.on_acknowledged(subject.hash, version);
             return Ok(());
         }
         // Without its delta the replicas pull the change.
@@ -486,7 +485,6 @@ impl Write {
                     self.hold_reply(cx, |it| targets.position(it).is_some_and(|at| targets.answer(at) == ack), out);
                     self.task.origin = Origin::Nobody;
                     cx.open_writes.on_answered(id.index());
-                    cx.locks.on_acknowledged(self.task.subject.hash, self.version);
                 }
             }
         }

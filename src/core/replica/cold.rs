@@ -107,7 +107,7 @@ impl Replica {
 
     /// Whether a read may answer with a miss if its value is not loaded in time. No other code may decide that.
     pub(crate) fn may_miss_cold(&self, namespace: NamespaceId, purpose: ReadPurpose) -> bool {
-        purpose == ReadPurpose::Cache && self.live_rules(namespace).is_some_and(|rules| rules.may_lose_cold())
+        purpose.may_miss() && self.live_rules(namespace).is_some_and(|rules| rules.may_lose_cold())
     }
 
     /// Whether a join with `entry` needs the cold value of its key.

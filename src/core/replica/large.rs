@@ -177,6 +177,18 @@ impl Replica {
         Plan::new(self.held(slot, key).as_ref(), entry, Version::ZERO).stays == Some(Stays::Theirs)
     }
 
+    /// Whether storing `entry` takes no pull, no load, and no join in steps.
+    pub(crate) fn stores_at_once(&self, slot: NamespaceSlot, key: &KeyRef<'_>, entry: &Entry<'_>) -> bool {
+        let is_cold = matches!(self.table.peek(slot, key.hash, key.key), Lookup::Cold(_));
+        match Plan::new(self.held(slot, key).as_ref(), entry, self.table.flushed(slot)) {
+            _ if is_cold => false,
+            Plan { stays: Some(Stays::Theirs), sides: Some((ours, _)) } if entry.is_large() => {
+                self.follow_deltas(slot, key, &ours, entry.value()).is_some()
+            }
+            Plan { stays, .. } => stays.is_some(),
+        }
+    }
+
     /// Our side of a join as a collection.
     fn ours(&self, slot: NamespaceSlot, key: &KeyRef<'_>, side: &Side) -> Option<Large> {
         side.collection(self.held(slot, key).as_ref(), key.key, self.table.heap())

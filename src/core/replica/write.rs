@@ -32,7 +32,7 @@ pub(crate) enum Stamp {
     After(Version, Advance),
     /// The clock reading that a mutation has already taken.
     Mutated(Hlc),
-    /// The version that a deciding owner has reserved for the effect of a transaction.
+    /// The version of a committed effect.
     Reserved(Version),
 }
 
@@ -198,15 +198,6 @@ impl Replica {
         let watermarks = self.table.watermarks(slot, key.hash.partition(self.config.partitions));
         let ghost = if let Lookup::Ghost(it) = self.table.peek(slot, key.hash, key.key) { it } else { Version::ZERO };
         ghost.max(watermarks.evicted).max(watermarks.tombstone)
-    }
-
-    /// Of the versions up to `known` that the owners may have forgotten, the newest that a lasting entry may have had.
-    pub(crate) fn forgotten_lasting(&self, slot: NamespaceSlot, key: &KeyRef<'_>, known: Version) -> Version {
-        if !self.spares_lasting(slot) || is_flushed(known, known) {
-            return known;
-        }
-        let watermark = self.table.watermarks(slot, key.hash.partition(self.config.partitions)).tombstone;
-        self.version_of(slot, key).unwrap_or_default().max(watermark).max(self.table.flushed(slot))
     }
 
     /// See `Memtable::spares_lasting`.

@@ -296,7 +296,7 @@ impl Shard {
         let cx = &self.cx;
         let stats = ShardStats {
             partitions_missing: cx.ownership.missing() as u64,
-            in_flight: (self.coordinator.open().0 + cx.waiters.for_loads().count) as u64,
+            in_flight: (self.coordinator.open() + cx.waiters.for_loads().count) as u64,
             send_waiting: self.coordinator.waiting_writes() as u64,
             partitions_leased: cx.leases.covered(cx.now.mono),
             pulls_running: cx.pulls.len() as u64,
@@ -355,9 +355,9 @@ impl Shard {
         self.regions.status(&self.cx, now)
     }
 
-    /// The number of locks and intents, and of batch logs. Both are zero in a mesh at rest.
-    pub fn open_transactions(&self) -> (usize, usize) {
-        (self.cx.locks.len() + self.cx.intents.len(), self.coordinator.open().1)
+    /// The number of locks and intents. It is zero in a mesh at rest.
+    pub fn open_transactions(&self) -> usize {
+        self.cx.locks.len() + self.cx.intents.len()
     }
 
     /// The state of this node's copy of a tree (copies, and partition), as an owner's.

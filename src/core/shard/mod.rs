@@ -225,11 +225,9 @@ impl Shard {
             PeerMessage::Read { id, header, key, full, decides, .. } => {
                 self.on_read(&ReadRequest { from, id, header, key, full, decides, lock: None }, out);
             }
-            PeerMessage::Lock { id, header, key, full, decides, holder, lease_ms } => {
-                self.on_read(
-                    &ReadRequest { from, id, header, key, full, decides, lock: Some((holder, lease_ms)) },
-                    out,
-                );
+            PeerMessage::Lock { id, header, key, full, holder, lease_ms } => {
+                let lock = Some((holder, lease_ms));
+                self.on_read(&ReadRequest { from, id, header, key, full, decides: false, lock }, out);
             }
             PeerMessage::Replicated { id, hlc, state, ref outcome }
                 if id != REPAIR_ID && !BackgroundIds::contains(id) && !is_import(id) =>
@@ -268,13 +266,9 @@ impl Shard {
                     .with_commit(cx, out, |commit, cx, out| commit.on_message(cx, from, (hash, frame), out));
             }
             PeerMessage::Extend { id, deadline } => cx.extensions.grant(from, id, deadline),
-            PeerMessage::Unlock { hash, holder, is_renewal: true, .. } => _ = cx.locks.undo_renewal(hash, holder),
-            PeerMessage::Unlock { hash, holder, after, .. } => {
+            PeerMessage::Unlock { hash, holder } => {
                 acceptor::refuse_waiting_locks(cx, hash, holder, out);
-                match after {
-                    None => cx.abandon_lock(hash, holder),
-                    Some(version) => cx.locks.expect_effect(hash, holder, from.node, version),
-                }
+                cx.unlock(hash, holder);
             }
             _ => self.on_background_message(from, message, out),
         }
@@ -519,9 +513,7 @@ impl Shard {
         self.relays.on_timeout(&mut self.cx, out);
         self.deliver_events(out);
         self.on_loads_due(out);
-        self.cx.expire_locks();
-        self.coordinator.replay_logs(&mut self.cx, out);
-        AntiEntropy::announce_oldest_log(&mut self.cx, out);
+        self.cx.locks.expire(now.mono);
         self.resume_unlocked(out);
         self.on_lock_waits_due(out);
         self.handoff.on_timeout(&mut self.cx, self.coordinator.is_crowded(), out);

@@ -193,7 +193,7 @@ impl Host for ShardHost<'_> {
         // elements, or a flush mark.
         let is_busy = cx.view.other_layout.is_some()
             || self.coordinator.has_request_since(progress.since)
-            || self.coordinator.has_log_since(progress.since)
+            || cx.intents.iter().any(|(_, intent)| intent.placed <= progress.since)
             || cx.pulls.any_flushed(namespace, mark)
             || cx.hints.oldest(|hinted| hinted == namespace).is_some();
         if is_busy || !cx.replica.finish_sweep(slot) {

@@ -133,6 +133,20 @@ impl Call {
         self
     }
 
+    /// An edit that its sender may retry.
+    #[must_use]
+    pub fn with_id(mut self, id: crate::wire::commit::RequestId) -> Self {
+        self.options.id = Some(id);
+        self
+    }
+
+    /// A get that only checks another one.
+    #[must_use]
+    pub fn as_check(mut self) -> Self {
+        self.options.purpose = crate::wire::ReadPurpose::Check { may_miss: false };
+        self
+    }
+
     /// A get that may miss a cold value, as that of today's `get`.
     #[must_use]
     pub fn as_cache_read(mut self) -> Self {

@@ -2,7 +2,7 @@
 
 use super::requests::mutations::{answered, edit, members, push};
 use super::schedules::{A, B, C, MILLI, assert_written};
-use super::transactions::sender::Sender;
+use super::transactions::sender::{Sender, assert_committed};
 use crate::id::NodeId;
 use crate::namespace::{Ack, Eviction, Namespace};
 use crate::testing::rig::node_id;
@@ -282,21 +282,21 @@ fn a_fallback_keeps_no_hint_from_a_late_write() {
 }
 
 #[test]
-fn a_late_replay_of_a_batch_log_brings_no_deleted_key_back() {
-    let mut rig = eager(3, Ack::Mem);
+fn a_late_finish_brings_no_deleted_key_back() {
+    let mut rig = eager(5, Ack::Mem);
+    let owners = |key: &str| rig.owners(&delete(key)).into_iter().map(|owner| 1 << owner).sum::<u32>();
+    let other = (0..).map(|number| format!("b{number}")).find(|key| owners(key) != owners("a")).unwrap();
     let mut sender = Sender::within(&mut rig, A, KEPT);
-    ["a", "b"].into_iter().for_each(|key| sender.put(&mut rig, key, "value"));
-    sender.begin_commit(&rig).run_until(&mut rig, "forget");
-    ["a", "b"].into_iter().for_each(|key| assert_written(&rig.call(C, &delete(key))));
-    rig.set_fate(|_, _, message| match message {
-        PeerMessage::Forward { .. } => Fate::Drop,
-        _ => Fate::Deliver,
-    });
+    ["a", &other].into_iter().for_each(|key| sender.put(&mut rig, key, "value"));
+    let mut commit = sender.begin_commit(&rig);
+    commit.run_until(&mut rig, "finish");
+    rig.run_for(MILLI * 500);
+    ["a", &other].into_iter().for_each(|key| assert_written(&rig.call(C, &delete(key))));
     rig.run_for(4 * COLLECTED);
-    assert!(rig.stats(B).effects_replayed > 2, "the log is still being replayed");
-    rig.set_fate(|_, _, _| Fate::Deliver);
-    rig.run_for(4 * COLLECTED);
-    assert_eq!(entries(&rig), [0; 3]);
+    assert_eq!(entries(&rig), [0; 5]);
+    assert_committed(commit.finish(&mut rig));
+    rig.run_for(MILLI * 500);
+    assert_eq!(entries(&rig), [0; 5]);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! The keys without a value that a large transaction has read and not written. Each takes about 30 bytes beside its
-//! name, and no lock: a commit with locks reads it again while it holds those of the other keys.
+//! name, and no lock. A large commit reads it again while the other keys have their intents.
 
 use super::Key;
 use super::step::Revision;

@@ -5,18 +5,18 @@
 //! | only reads | `Read` for each key |
 //! | uses one key | `Apply`, on the condition that the key is unchanged |
 //! | uses several keys | `Prepare` for each part, and `Finish` for each secondary one |
-//! | is very large, or has met conflicts | `Lock` for each key; `Log`; `Write` for each effect; `Forget` |
+//! | has met conflicts, or has a long effect | `Lock` for each key first; `Stage` for each chunk |
 //!
-//! Invariants:
-//! - `Rerun`, and every `Abort` but `Unknown` and `Lost`, mean that nothing was written.
-//! - Once a log may be stored or a write is sent, the transaction only rolls forward.
+//! Invariant: `Rerun`, and every `Abort` but `Unknown`, mean that nothing was written.
 
 use super::absent::Usage;
 use super::drafts::{Key, Transaction};
 use super::host::{Host, Response, call};
-use super::parts::ByParts;
-use super::step::{KeyState, ScriptTimes, Step};
-use super::{Draft, EFFECT_BYTES_MAX, WINDOW_STEPS};
+use super::parts::{ByParts, Terms};
+use super::split::KEYS_MAX;
+use super::step::{KeyState, Step};
+use super::{BACKOFF_MS, Draft, EFFECT_BYTES_MAX, EFFECTS_BYTES_MAX, LEASE, LEASE_MAX, WINDOW_STEPS, millis};
+use crate::limits::transfer_time;
 use crate::value::Version;
 use crate::wire::commit::RequestId;
 
@@ -24,11 +24,14 @@ use crate::wire::commit::RequestId;
 pub(super) const CONFLICTS_MAX: u32 = 2;
 /// A long program may run again so often after its deadline, because it needs that many runs to get its locks.
 const LATE_RERUNS_MAX: u32 = 3;
-/// A transaction that holds locks waits this many milliseconds for the read of an absent key, and then locks the key.
-/// The key's lock may belong to a transaction that waits for this one.
-const ABSENT_READ_MS: u64 = 900;
-/// The read of so many absent keys gets a millisecond.
-pub(super) const ABSENT_PER_MS: usize = 8;
+/// A transaction with intents waits this many milliseconds for the read of an absent key, and then gives the key a
+/// slot. The key's intent may belong to a transaction that waits for this one.
+const ABSENT_READ_MS: u64 = 300;
+/// The owners get a millisecond for so many keys, and for so many changed elements.
+const KEYS_PER_MS: usize = 4;
+const CHANGES_PER_MS: usize = 20;
+/// Changed bytes get this multiple of their `transfer_time`, because the proposer's link carries several copies.
+const TRANSFERS: u64 = 2;
 
 /// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,10 +58,10 @@ pub enum Abort<E> {
     Fenced(RequestId),
     /// A node sent a malformed reply.
     Malformed,
-    /// A write was not acknowledged. Either all effects are applied, perhaps later from the log, or none.
+    /// It uses several keys, and a member does not know the commit (`UPGRADING`).
+    Upgrading,
+    /// The owners have not confirmed the outcome. Either all effects are applied, perhaps later, or none.
     Unknown(E),
-    /// As `Unknown`: owners have lost the parts of a long effect again and again.
-    Lost,
 }
 
 /// The totals of an attempt.
@@ -68,22 +71,13 @@ struct Survey {
     effects: usize,
     /// The number and the bytes of the changed elements.
     changes: (usize, usize),
-    has_locks: bool,
     has_long_effect: bool,
+    /// An owner has run a mutation on another version of a large collection than its draft has read.
+    has_stale_draft: bool,
     /// A quorum has not reported the state of a used key.
     is_unconfirmed: bool,
     /// That is so for a key which its owner may have evicted.
     may_miss_value: bool,
-}
-
-/// The result of a read of the absent keys.
-#[derive(PartialEq, Eq)]
-enum Absence {
-    Holds,
-    /// It holds, but some keys have moved into slots, and need locks.
-    NeedsLocks,
-    /// A key could not be read, and has moved into a slot.
-    Unknown,
 }
 
 impl Transaction {
@@ -94,8 +88,9 @@ impl Transaction {
     pub async fn commit<H: Host>(&mut self, host: &H, deadline: u64) -> Result<Verdict, Abort<H::Error>> {
         let survey = self.survey(host).await;
         self.late_attempts += u32::from(host.millis() >= deadline);
-        let deadline = deadline.max(host.millis() + 1) + self.work_ms(survey.changes);
-        match self.try_commit(host, &survey, deadline).await {
+        let work_ms = self.work_ms(&survey, host.millis());
+        let deadline = deadline.max(host.millis() + 1) + work_ms;
+        match self.try_commit(host, &survey, work_ms, deadline).await {
             Ok(Verdict::Rerun) if host.millis() < deadline && self.late_attempts <= LATE_RERUNS_MAX => {
                 self.restart(host).await;
                 Ok(Verdict::Rerun)
@@ -122,8 +117,11 @@ impl Transaction {
         let (used, limits) = (self.absent.used(), self.limits);
         let mut all = Survey { used, is_unconfirmed: used > 0, ..Survey::default() };
         self.visit(host, |_, slot| {
-            all.has_locks |= slot.may_be_locked;
             let Some(draft) = &slot.draft else { return };
+            if draft.is_stale() {
+                slot.snapshot.iter_mut().for_each(|snapshot| snapshot.is_confirmed = false);
+                (slot.lock, all.has_stale_draft) = (None, true);
+            }
             let (count, bytes) = draft.size_of_changes();
             (all.used, all.effects) = (all.used + 1, all.effects + usize::from(draft.has_effect()));
             all.changes = (all.changes.0 + count, all.changes.1 + bytes);
@@ -136,80 +134,98 @@ impl Transaction {
         all
     }
 
+    /// The milliseconds by which this attempt may outlast a small one. Locks and intents get that much more time. A
+    /// sender that has been slow gets twice what it took, so each repeat is likelier to end in time.
+    fn work_ms(&self, Survey { used, changes: (count, bytes), .. }: &Survey, now: u64) -> u64 {
+        let of_size = (used / KEYS_PER_MS + count / CHANGES_PER_MS) as u64 + TRANSFERS * millis(transfer_time(*bytes));
+        let measured = self.restarted_at.map_or(0, |restarted| now.saturating_sub(restarted)) + self.voting_ms;
+        of_size.max(2 * measured).min(millis(LEASE_MAX))
+    }
+
     async fn try_commit<H: Host>(
         &mut self,
         host: &H,
         survey: &Survey,
+        work_ms: u64,
         deadline: u64,
     ) -> Result<Verdict, Abort<H::Error>> {
         // Only a lock keeps a large collection at one version until the program has read it.
-        let mut has_stale_draft = false;
-        self.visit(host, |_, slot| {
-            if slot.draft.as_ref().is_some_and(Draft::is_stale) {
-                slot.snapshot.iter_mut().for_each(|snapshot| snapshot.is_confirmed = false);
-                (slot.grant, has_stale_draft) = (None, true);
-            }
-        })
-        .await;
-        if has_stale_draft {
+        if survey.has_stale_draft {
             self.conflicts = CONFLICTS_MAX;
         }
-        let is_optimistic = self.conflicts < CONFLICTS_MAX && !survey.has_locks;
-        if survey.effects == 0 && (is_optimistic || survey.used <= 1 && !survey.is_unconfirmed && !has_stale_draft) {
-            return self.validate(host, survey, deadline).await;
-        }
-        let is_short = is_optimistic && !survey.has_long_effect;
-        let may_have_parts = is_short && (survey.used > 1 || !self.fences.is_empty());
-        if let Some(mut parts) = may_have_parts.then(|| self.parts(host, survey.used)).flatten() {
-            if survey.may_miss_value {
-                if self.read_bases(host, deadline).await? == Verdict::Rerun {
-                    return Ok(Verdict::Rerun);
-                }
-                parts = self.parts(host, survey.used).unwrap_or(parts);
-            }
-            match self.commit_parts(host, &parts, deadline).await? {
-                ByParts::Committed(acks) => return Ok(Verdict::Committed { acks: Some(acks) }),
-                ByParts::Conflict(_) if self.gives_way && self.conflicts + 1 >= CONFLICTS_MAX => {
-                    return Err(Abort::Timeout);
-                }
-                ByParts::Conflict(key) => {
-                    self.conflicts += u32::from(self.read_bases(host, deadline).await? != Verdict::Rerun);
-                    self.contended.get_or_insert(key);
-                    return Ok(Verdict::Rerun);
-                }
-                ByParts::Fenced(id) => return Err(Abort::Fenced(id)),
-                ByParts::Declined if self.gives_way => return Err(Abort::Timeout),
-                ByParts::Declined => {}
-            }
-        } else if self.gives_way && !is_optimistic && !survey.has_locks {
+        let has_commit = self.rules.values().all(|rules| rules.part_copies > 0);
+        let is_settled = survey.effects == 0 && survey.used <= 1 && !survey.is_unconfirmed;
+        let is_contended = self.conflicts >= CONFLICTS_MAX && !is_settled;
+        if is_contended && self.gives_way {
             return Err(Abort::Timeout);
         }
-        if let Some(first) = self.fences.first() {
-            // Locks would leave no record. The request returns to its node, which takes them itself.
-            if !is_optimistic && !has_stale_draft {
-                return Err(Abort::Fenced(first.id));
-            }
-            Box::pin(self.give_up_fences(host, deadline)).await?;
+        if survey.changes.1 > EFFECTS_BYTES_MAX {
+            return Err(Abort::TooLarge);
         }
-        if is_short && survey.used == 1 {
-            return self.apply(host, deadline).await;
-        }
-        let (lease, mut checked) = (self.lease(survey.changes), None);
-        loop {
-            let commit_by = self.lock_all(host, lease, deadline).await?;
+        let has_locks = has_commit && (is_contended || survey.has_long_effect);
+        if has_locks {
+            Box::pin(self.lock_all(host, millis(LEASE) + work_ms, deadline)).await?;
             if self.is_stale(host).await {
                 return Ok(Verdict::Rerun);
             }
-            // The absent keys must be read while all other locks are held.
-            if checked.is_none_or(|(round, until)| round != self.id.round || until < host.millis()) {
-                let absence = self.read_absent(host, deadline, true).await?;
-                if absence != Absence::Holds {
-                    checked = (absence == Absence::NeedsLocks).then_some((self.id.round, commit_by));
-                    continue;
-                }
-            }
-            return self.write_all(host, lease, commit_by).await;
         }
+        if survey.effects == 0 || survey.has_stale_draft {
+            return self.validate(host, survey, deadline).await;
+        }
+        // All voters of a part remember the times of its scripts.
+        if survey.used == 1 && self.fences.is_empty() && !has_locks && (self.times.is_none() || !has_commit) {
+            return self.apply(host, deadline).await;
+        }
+        // A `Resolve` would miss the record of a lowered quorum. The request returns to its node.
+        let is_lowered = || self.slots.values().any(|slot| slot.lock.as_ref().is_some_and(|it| it.grant.lowered > 0));
+        if let Some(first) = self.fences.first().filter(|_| !has_commit || has_locks && is_lowered()) {
+            return Err(Abort::Fenced(first.id));
+        }
+        if !has_commit {
+            return Err(Abort::Upgrading);
+        }
+        if survey.may_miss_value && !has_locks && self.read_bases(host, deadline).await? == Verdict::Rerun {
+            return Ok(Verdict::Rerun);
+        }
+        let reads_absent = self.absent.used() > if has_locks { 0 } else { KEYS_MAX };
+        self.vote(host, survey, Terms { has_locks, reads_absent, work_ms, deadline }).await
+    }
+
+    /// Commits an attempt by parts.
+    async fn vote<H: Host>(&mut self, host: &H, survey: &Survey, terms: Terms) -> Result<Verdict, Abort<H::Error>> {
+        let began = host.millis();
+        let unstaged = if survey.has_long_effect { Box::pin(self.stage(host, terms)).await } else { None };
+        let ended = match unstaged {
+            Some(failure) => failure,
+            None => match self.parts(host, survey.used, terms.reads_absent).await {
+                Some(parts) => self.commit_parts(host, &parts, terms).await?,
+                None => ByParts::Declined,
+            },
+        };
+        self.voting_ms = host.millis().saturating_sub(began);
+        if terms.has_locks {
+            // A part ends the locks of its keys.
+            let is_committed = matches!(ended, ByParts::Committed(_));
+            self.visit(host, |_, slot| {
+                slot.may_be_locked &= !is_committed || slot.draft.as_ref().is_none_or(Draft::is_blank);
+                slot.lock = None;
+            })
+            .await;
+        }
+        match ended {
+            ByParts::Committed(acks) => return Ok(Verdict::Committed { acks: Some(acks) }),
+            ByParts::Fenced(id) => return Err(Abort::Fenced(id)),
+            ByParts::Failed(error) if terms.has_locks => return Err(Abort::Failed(error)),
+            ByParts::Conflict(_) if terms.has_locks => {}
+            ByParts::Conflict(key) if !self.gives_way || self.conflicts + 1 < CONFLICTS_MAX => {
+                self.conflicts += u32::from(self.read_bases(host, terms.deadline).await? != Verdict::Rerun);
+                self.contended.get_or_insert(key);
+            }
+            _ if self.gives_way => return Err(Abort::Timeout),
+            _ if self.is_split => host.sleep_until(host.millis() + BACKOFF_MS).await,
+            _ => (self.conflicts, self.is_split) = (CONFLICTS_MAX, terms.has_locks),
+        }
+        Ok(Verdict::Rerun)
     }
 
     /// Whether an owner has reported another state than a draft began with, or a later time than this attempt has.
@@ -226,22 +242,16 @@ impl Transaction {
         is_stale
     }
 
-    /// The times for a step on a key. Owners remember only those of a step that `writes`.
-    pub(super) fn times_for(&self, writes: bool) -> Option<ScriptTimes> {
-        let times = self.times?;
-        Some(if writes { times } else { ScriptTimes { last: 0, ..times } })
-    }
-
-    /// Checks the reads of an attempt without effects. Each state was read before this check, and still holds without a
-    /// lock. So all of them held at one moment.
+    /// Checks the reads of an attempt without effects. Each state was read before this check, and still holds without an
+    /// intent. So all of them held at one moment.
     async fn validate<H: Host>(
         &mut self,
         host: &H,
         survey: &Survey,
         deadline: u64,
     ) -> Result<Verdict, Abort<H::Error>> {
-        let (times, mut absence) = (self.times_for(false), Absence::Holds);
-        if survey.used > 1 || survey.is_unconfirmed || times.is_some() && !survey.has_locks {
+        let (times, mut are_absent) = (self.times, true);
+        if survey.used > 1 || survey.is_unconfirmed || times.is_some() {
             let reads = self.keys(host, |_, slot| slot.draft.as_ref().is_some_and(|it| it.base().is_some())).await;
             for keys in reads.chunks(WINDOW_STEPS) {
                 let known = |key| self.slots[key].draft.as_ref().and_then(Draft::base).unwrap_or_default();
@@ -251,10 +261,10 @@ impl Transaction {
                     self.learn(key, &KeyState::decode(&body).ok_or(Abort::Malformed)?, true);
                 }
             }
-            absence = self.read_absent(host, deadline, false).await?;
+            are_absent = self.read_absent(host, deadline, false).await?;
         }
         // The next attempt writes the tombstones for absent keys that may be evicted.
-        let is_stale = self.is_stale(host).await || absence != Absence::Holds;
+        let is_stale = self.is_stale(host).await || !are_absent;
         self.conflicts += u32::from(is_stale);
         Ok(if is_stale { Verdict::Rerun } else { Verdict::Committed { acks: None } })
     }
@@ -264,16 +274,17 @@ impl Transaction {
         self.validate(host, &Survey { is_unconfirmed: true, ..Survey::default() }, deadline).await
     }
 
-    /// Reads the absent keys that the attempt has used. A key that has changed moves into a slot, and is stale there.
-    async fn read_absent<H: Host>(
+    /// Reads the absent keys that the attempt has used. Returns `false` if one has changed or could not be read. That
+    /// key moves into a slot.
+    pub(super) async fn read_absent<H: Host>(
         &mut self,
         host: &H,
         deadline: u64,
-        has_locks: bool,
-    ) -> Result<Absence, Abort<H::Error>> {
-        let (times, mut absence) = (self.times_for(false), Absence::Holds);
+        has_intents: bool,
+    ) -> Result<bool, Abort<H::Error>> {
+        let (times, mut are_absent) = (self.times, true);
         let mut indexes = 0..self.absent.len();
-        while !indexes.is_empty() && absence != Absence::Unknown {
+        while !indexes.is_empty() && (are_absent || !has_intents) {
             let used = indexes.by_ref().filter_map(|index| Some((index, self.absent.used_key(index)?)));
             let keys: Vec<(usize, Key)> = used.take(WINDOW_STEPS).collect();
             if keys.is_empty() {
@@ -282,17 +293,17 @@ impl Transaction {
             if host.millis() >= deadline {
                 return Err(Abort::Timeout);
             }
-            let until = if has_locks { deadline.min(host.millis() + ABSENT_READ_MS) } else { deadline };
+            let until = if has_intents { deadline.min(host.millis() + ABSENT_READ_MS) } else { deadline };
             let read = |(index, key): &(usize, Key)| {
                 call(key, &Step::Read { known: self.absent.revision(*index), times }, until)
             };
             for ((index, key), result) in keys.iter().zip(host.send(keys.iter().map(read).collect()).await) {
                 let body = match result {
                     Ok(response) => response.body,
-                    Err(failed) if !has_locks => return Err(Abort::Failed(failed.error)),
+                    Err(failed) if !has_intents => return Err(Abort::Failed(failed.error)),
                     Err(_) => {
                         self.give_slot(key, *index, false);
-                        absence = Absence::Unknown;
+                        are_absent = false;
                         continue;
                     }
                 };
@@ -304,18 +315,18 @@ impl Transaction {
                 if !is_unchanged || needs_tombstone || state.script_time.is_some() {
                     self.give_slot(key, *index, state.may_be_evicted);
                     self.learn(key, &state, true);
-                    absence = if absence == Absence::Holds { Absence::NeedsLocks } else { absence };
+                    are_absent = false;
                 }
             }
         }
-        Ok(absence)
+        Ok(are_absent)
     }
 
     /// Writes the effect of an attempt that used one key.
     async fn apply<H: Host>(&mut self, host: &H, deadline: u64) -> Result<Verdict, Abort<H::Error>> {
         let used = self.slots.iter().find_map(|(key, slot)| Some((key, slot.draft.as_ref()?)));
         let (key, draft) = used.expect("the attempt has an effect");
-        let (key, base, floor, times) = (key.clone(), draft.base(), draft.floor(), self.times_for(true));
+        let (key, base, floor, times) = (key.clone(), draft.base(), draft.floor(), self.times);
         let apply = draft.with_effect(|effect| call(&key, &Step::Apply { base, floor, times, effect }, deadline));
         if apply.step.len() > EFFECT_BYTES_MAX {
             return Err(Abort::TooLarge);

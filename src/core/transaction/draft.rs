@@ -28,7 +28,7 @@ use foldhash::quality::FixedState;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-/// The memory of an effect on its way to the owner, beside its payload: the grant, the step, and its copy in the log.
+/// The memory of an effect on its way to the owner, beside its payload: its lock, its part and its step.
 const EFFECT_BYTES: usize = 400;
 /// A string that expires within this time is sent along with its new expiry. Its owners may drop it before the effect
 /// arrives.
@@ -282,12 +282,6 @@ impl Draft {
         } else {
             0
         }
-    }
-
-    /// The size of the value; of a large collection only its header, and its growth if that comes in one piece.
-    pub(super) fn bytes(&self, limits: &Limits) -> usize {
-        let is_piece = |stored: &Stored| is_large(&stored.value) && !self.needs_parts(limits);
-        self.current.as_ref().map_or(0, |stored| stored.value.len() + if is_piece(stored) { self.growth() } else { 0 })
     }
 
     /// The number of changes of elements, and their bytes or those of a new string.
@@ -592,11 +586,6 @@ impl Draft {
         self.base.is_none() && !self.is_changed
     }
 
-    /// By how many bytes the value has grown.
-    pub(super) fn growth(&self) -> usize {
-        content_bytes(self.current.as_ref()).saturating_sub(self.base_bytes)
-    }
-
     /// Whether the value has shrunk, or is gone.
     pub(super) fn has_shrunk(&self) -> bool {
         self.current.is_none() || content_bytes(self.current.as_ref()) < self.base_bytes
@@ -646,14 +635,14 @@ impl Draft {
         self.kind.filter(|_| self.current.is_some() || self.start == Start::Continue)
     }
 
-    /// Whether the effect may need parts. It costs nothing to ask.
+    /// Whether the effect may need chunks. It costs nothing to ask.
     pub(super) fn has_long_effect(&self, limits: &Limits) -> bool {
         let is_collection = self.kind_of_delta().is_some_and(|kind| !matches!(kind, Kind::Counter | Kind::HyperLogLog));
         is_collection && self.has_many_changes(limits)
     }
 
-    /// Whether the effect travels as `take_part` and `last_part` give it, in place of `with_effect`.
-    pub(super) fn needs_parts(&self, limits: &Limits) -> bool {
+    /// Whether the effect travels as `take_chunk` and `last_chunk` give it, in place of `with_effect`.
+    pub(super) fn needs_chunks(&self, limits: &Limits) -> bool {
         self.has_long_effect(limits) && {
             let (first, next) = self.changes.part(Position::default(), limits);
             next.is_some() || first.len() > limits.part_names
@@ -661,15 +650,15 @@ impl Draft {
     }
 
     /// The delta with the changes from a position on, and the next position. It frees these changes.
-    pub(super) fn take_part(&mut self, from: Position, limits: &Limits) -> (Vec<u8>, Option<Position>) {
+    pub(super) fn take_chunk(&mut self, from: Position, limits: &Limits) -> (Vec<u8>, Option<Position>) {
         let (changes, next) = self.changes.part(from, limits);
         let delta = self.delta(self.kind.expect("it is a delta"), Some(self.start), 0, changes);
         self.changes.free(from, next);
         (delta, next)
     }
 
-    /// The delta of the last part, which has no changes.
-    pub(super) fn last_part(&self) -> Vec<u8> {
+    /// The delta of the last chunk, which has no changes.
+    pub(super) fn last_chunk(&self) -> Vec<u8> {
         self.delta(self.kind.expect("it is a delta"), Some(self.start), 0, NetChanges::new())
     }
 

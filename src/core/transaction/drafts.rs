@@ -7,8 +7,8 @@ use super::absent::{AbsentKeys, Usage};
 use super::changes::Mark;
 use super::draft::{Draft, Setting, Stored, placeholder_of};
 use super::fences::OwnedFence;
-use super::step::{KeyState, Reservation, Revision, Rules, ScriptTimes, Step};
-use super::{Host, LIST_TICKS, Limits};
+use super::step::{Grant, KeyState, Revision, Rules, ScriptTimes, Step};
+use super::{Host, Limits};
 use crate::id::{ActorId, NamespaceId, TransactionId};
 use crate::limits::WRITE_TIMEOUT;
 use crate::time::Wall;
@@ -64,17 +64,12 @@ impl Snapshot {
 
 /// A lock that the transaction holds.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Grant {
-    pub(super) reservation: Reservation,
+pub(super) struct HeldLock {
+    pub(super) grant: Grant,
     /// The locked state; `None` if the lock was taken only to overwrite the key.
     pub(super) revision: Option<Revision>,
-    /// A commit may begin until this time on the host's clock.
-    pub(super) commit_by: u64,
-    /// The size that the owner found memory for.
-    pub(super) bytes: usize,
-    pub(super) flushed: Hlc,
-    /// The times that the owner has checked.
-    pub(super) times: Option<ScriptTimes>,
+    /// Half of its lease is over at this time on the host's clock.
+    pub(super) renew_at: u64,
 }
 
 /// One key of a transaction.
@@ -83,7 +78,9 @@ pub(super) struct Slot {
     pub(super) snapshot: Option<Snapshot>,
     /// `None` if the current attempt has not used the key.
     pub(super) draft: Option<Draft>,
-    pub(super) grant: Option<Box<Grant>>,
+    pub(super) lock: Option<Box<HeldLock>>,
+    /// The chunks of its long effect that the owners have.
+    pub(super) chunks: u32,
     /// A lock was requested, and must be released.
     pub(super) may_be_locked: bool,
     /// An attempt has needed the value, so a placeholder is not enough.
@@ -123,11 +120,15 @@ pub struct Transaction {
     /// A key is either here or in `slots`.
     pub(super) absent: AbsentKeys,
     pub(super) rules: BTreeMap<NamespaceId, Rules>,
-    /// How many attempts without locks have met a conflict.
+    /// How many attempts have met a conflict.
     pub(super) conflicts: u32,
     pub(super) fences: Vec<OwnedFence>,
-    /// It has given up its fences.
-    pub(super) is_unfenced: bool,
+    /// Owners have declined a part although it held its locks. From then on each key is a part.
+    pub(super) is_split: bool,
+    /// When its program last ran again, on the host's clock.
+    pub(super) restarted_at: Option<u64>,
+    /// The milliseconds that the votes of its last attempt took, if that failed.
+    pub(super) voting_ms: u64,
     /// See `giving_way`.
     pub(super) gives_way: bool,
     /// How many attempts have ended their program after the deadline.
@@ -176,14 +177,16 @@ impl Transaction {
     /// transactions.
     pub fn new(now: Wall, nonce: u64, process: u64) -> Self {
         Self {
-            id: TransactionId { born: now, nonce, round: 0 },
+            id: TransactionId { born: now, nonce },
             limits: Limits::default(),
             slots: BTreeMap::new(),
             absent: AbsentKeys::new(nonce),
             rules: BTreeMap::new(),
             conflicts: 0,
             fences: Vec::new(),
-            is_unfenced: false,
+            is_split: false,
+            restarted_at: None,
+            voting_ms: 0,
             gives_way: false,
             late_attempts: 0,
             contended: None,
@@ -380,8 +383,6 @@ impl Transaction {
         self.savepoint.cover(key, slot);
         slot.needs_value |= access == Access::Read;
         if slot.known_draft().is_none() {
-            let reserved = slot.grant.as_ref().map(|grant| Hlc(grant.reservation.at.hlc.0.saturating_sub(LIST_TICKS)));
-            let setting = Setting { clock: reserved.unwrap_or(setting.clock), ..setting };
             slot.draft = Some(match access {
                 Access::Read | Access::Metadata => slot.snapshot.as_ref()?.draft(setting),
                 Access::Overwrite => Draft::new(setting, None, None),
@@ -451,7 +452,8 @@ impl Transaction {
     pub(super) async fn restart(&mut self, host: &impl Host) {
         (self.now, self.times) = (None, None);
         self.absent.restart();
-        self.visit(host, |_, slot| slot.draft = None).await;
+        self.visit(host, |_, slot| (slot.draft, slot.chunks) = (None, 0)).await;
+        self.restarted_at = Some(host.millis());
     }
 
     /// Frees the transaction in slices.

@@ -3,19 +3,18 @@
 use super::step::Step;
 use super::{Finishing, Key};
 use crate::id::NamespaceId;
+use crate::time::Wall;
 use crate::wire::commit::RequestNumbers;
 use bytes::Bytes;
 use std::{cell::RefCell, rc::Rc};
 
 /// One step for a host to send.
 #[derive(Clone, Debug)]
-pub struct Call<N> {
+pub struct Call {
     /// The key, which selects the owner and the shard.
     pub key: Key,
     /// An encoded `Step`.
     pub step: Bytes,
-    /// The node that must receive it; `None`: the host routes it by its key.
-    pub node: Option<N>,
     /// The host may repeat the step, as `retry` allows, until this time on its clock.
     pub deadline: u64,
 }
@@ -38,25 +37,21 @@ pub struct CallError<E> {
     pub error: E,
     /// Whether the step may have run all the same.
     pub maybe_applied: bool,
-    /// Whether the node was unreachable or stopping. Otherwise it has rejected the step.
-    pub is_unreachable: bool,
 }
 
 /// The network and the clock of a transaction's sender.
 pub trait Host {
-    /// A node of the mesh.
-    type Node: Clone;
     /// The error of a step.
     type Error;
 
     /// A monotonic clock, in milliseconds.
     fn millis(&self) -> u64;
 
-    /// Live nodes that can store a log for this key, the best first, without the sender's own node.
-    fn other_nodes(&self, key: &Key) -> Vec<Self::Node>;
+    /// The mesh's time.
+    fn wall(&self) -> Wall;
 
-    /// The node in the sender's process.
-    fn own_node(&self, key: &Key) -> Option<Self::Node>;
+    /// Whether the sender's node is the first owner of a key.
+    fn is_first_owner(&self, key: &Key) -> bool;
 
     /// The result of `step::part_of` for the first `copies` owners of a key; `None` without a layout.
     fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64>;
@@ -65,14 +60,13 @@ pub trait Host {
     fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>>;
 
     /// As `send_unawaited`, and passes each reply to `finishing`.
-    fn finish(&self, calls: Vec<Call<Self::Node>>, finishing: Rc<Finishing>);
+    fn finish(&self, calls: Vec<Call>, finishing: Rc<Finishing>);
 
     /// Sends the steps concurrently, and returns their results in the same order.
-    fn send(&self, calls: Vec<Call<Self::Node>>)
-    -> impl Future<Output = Vec<Result<Response, CallError<Self::Error>>>>;
+    fn send(&self, calls: Vec<Call>) -> impl Future<Output = Vec<Result<Response, CallError<Self::Error>>>>;
 
     /// Sends steps, and does not wait for their results.
-    fn send_unawaited(&self, calls: Vec<Call<Self::Node>>);
+    fn send_unawaited(&self, calls: Vec<Call>);
 
     /// Lets the other tasks of the thread run, between two slices of a long piece of work.
     fn pause(&self) -> impl Future<Output = ()> {
@@ -81,14 +75,9 @@ pub trait Host {
 
     /// Waits until `millis` has this value.
     fn sleep_until(&self, millis: u64) -> impl Future<Output = ()>;
-
-    /// Waits before a failed step is sent again.
-    fn back_off(&self) -> impl Future<Output = ()> {
-        self.pause()
-    }
 }
 
 /// A step for the owner of its key.
-pub(super) fn call<N>(key: &Key, step: &Step<'_>, deadline: u64) -> Call<N> {
-    Call { key: key.clone(), step: step.encode().into(), node: None, deadline }
+pub(super) fn call(key: &Key, step: &Step<'_>, deadline: u64) -> Call {
+    Call { key: key.clone(), step: step.encode().into(), deadline }
 }

@@ -1,34 +1,28 @@
-//! Commits an attempt by parts (commit/README.md, "Transactions"). A *part* has the keys that share their owners and
-//! shards. The secondary parts get their votes first, and then the primary part decides.
+//! Commits an attempt by parts (commit/README.md, "Transactions"). The secondary parts get their votes first, and then
+//! the primary part decides.
 //!
 //! Invariants:
 //! - The primary part is sent only after each secondary part has reported its quorum.
 //! - The sender decides nothing after that. It learns the outcome from the primary part.
 //! - The id of a committed attempt ends when a quorum of each secondary part has its effects, or no intent is left.
 
-use super::RETRY_MS;
+use super::changes::Position;
 use super::commit::{Abort, CONFLICTS_MAX};
 use super::drafts::{Key, Transaction};
 use super::effect::Effect;
-use super::fences::{OwnedFence, Resolved, persist, resolve};
-use super::host::{Call, Host, Response, call};
-use super::step::{Fence, PartKey, PartRefusal, PartRequest, PartStep, Rules, Step};
+use super::fences::{Resolved, persist, resolve_with};
+use super::host::{Call, CallError, Host, Response, call};
+use super::split::Part;
+use super::step::{PartKey, PartRefusal, PartRequest, PartStep, Step};
+use super::{EFFECT_BYTES_MAX, LEASE, RETRY_MS, WINDOW_BYTES, WINDOW_STEPS, millis, small};
+use crate::commit::GIVE_UP_AFTER;
 use crate::id::NamespaceId;
-use crate::limits::KEY_BYTES_MAX;
 use crate::time::Wall;
-use crate::value::Hlc;
 use crate::wire::Ttl;
-use crate::wire::commit::{RequestId, RequestNumbers, Role};
+use crate::wire::commit::{PrimaryPart, RequestId, RequestNumbers, Role};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
-use std::cmp::Reverse;
 use std::rc::Rc;
-
-/// An attempt with more keys or bytes takes locks. An owner handles a part without a break.
-const KEYS_MAX: usize = 1_024;
-const BYTES_MAX: usize = 256 << 10;
-/// The record of an unfinished attempt stays as long as the intents of its secondary parts.
-const RECORD_KEPT_MS: u64 = 5 * 60_000;
 
 /// The id of a committed attempt, until its secondary parts are stored.
 #[derive(Debug)]
@@ -58,63 +52,49 @@ pub enum Overwritten {
     Committed(u8),
     /// Nothing was written, because of conflicts or a lack of owners.
     Refused,
-    /// Nothing was sent, because a write is invalid, or the strings need locks.
+    /// Nothing was sent, because a write is invalid, or the strings are too many.
     NeedsDrafts,
 }
 
 /// How a commit by parts has ended.
-pub(super) enum ByParts {
+pub(super) enum ByParts<E> {
     /// It has the fewest votes of a part.
     Committed(u8),
     /// Nothing was written, because a key has changed or has another intent. It has the first key of that part.
     Conflict(Key),
-    /// Nothing was written. Locks may succeed, or give the reason.
+    /// Nothing was written. An attempt with locks or smaller parts may succeed.
     Declined,
+    /// Nothing was written, because a step has failed.
+    Failed(E),
     /// See `Abort::Fenced`.
     Fenced(RequestId),
 }
 
-/// See the module.
-pub(super) struct Part {
-    first: Key,
-    /// See `Host::part_of`.
-    place: u64,
-    /// Encoded `PartKey`s.
-    keys: Vec<u8>,
-    fences: Vec<u8>,
-    effects: usize,
-    /// The effects that remove elements or keys, if the transaction is durable.
-    removals: usize,
+/// What all steps of an attempt share.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    pub(super) has_locks: bool,
+    /// The absent keys have no part. They are read again while all others have their intents.
+    pub(super) reads_absent: bool,
+    /// The milliseconds that the attempt may take beyond a small one.
+    pub(super) work_ms: u64,
+    pub(super) deadline: u64,
 }
 
-impl Part {
-    /// On disk, additions precede removals. A crash of all nodes then loses no moved element. So the parts are stored
-    /// in this order: 0 has no removals, 1 has both, and 2 has no additions.
-    fn rank(&self) -> u8 {
-        u8::from(self.removals > 0) + u8::from(self.removals > 0 && self.removals == self.effects)
-    }
-
-    fn written_keys(&self) -> impl Iterator<Item = Key> {
-        let written = PartKey::all(&self.keys).flatten().filter(|it| it.effect.is_some());
-        written.map(|it| (self.first.0, Bytes::copy_from_slice(it.key)))
-    }
-
-    fn finish<N>(&self, id: RequestId, commits: bool, now: u64) -> Call<N> {
-        call(&self.first, &Step::Part(PartStep::Finish { id, commits }), now + RETRY_MS)
-    }
+fn finish(part: &Part, id: RequestId, commits: bool, now: u64) -> Call {
+    call(&part.first, &Step::Part(PartStep::Finish { id, commits }), now + RETRY_MS)
 }
 
-/// Puts the primary part last; `None` if no order of these parts stores all additions first.
-fn in_order(mut parts: Vec<Part>) -> Option<Vec<Part>> {
-    // The keys of the primary part are locked for the shortest time.
-    parts.sort_by_key(|part| (Reverse(part.rank()), part.effects));
-    Some(parts).filter(|parts| !parts.is_empty() && parts.iter().filter(|part| part.rank() == 1).count() <= 1)
+/// The number of first parts to send together, at least one.
+fn window(parts: &[Part]) -> usize {
+    let sent_before = parts.iter().scan(0, |bytes, part| Some(std::mem::replace(bytes, *bytes + part.keys.len())));
+    sent_before.take(WINDOW_STEPS).take_while(|bytes| *bytes < WINDOW_BYTES).count()
 }
 
-/// Ends the secondary parts of a committed transaction, and waits until the disks have them.
-async fn finish_on_disks<H: Host>(host: &H, secondaries: &[Part], id: RequestId) -> Result<(), Abort<H::Error>> {
+/// Ends the secondary parts of a committed transaction, and waits until W nodes have stored them.
+async fn finish_and_wait<H: Host>(host: &H, secondaries: &[Part], id: RequestId) -> Result<(), Abort<H::Error>> {
     for parts in secondaries.chunk_by(|one, next| one.rank() == next.rank()).rev() {
-        let results = host.send(parts.iter().map(|part| part.finish(id, true, host.millis())).collect()).await;
+        let results = host.send(parts.iter().map(|part| finish(part, id, true, host.millis())).collect()).await;
         // An owner without the intent no longer knows the keys of the part.
         let unsure = parts.iter().zip(results).filter(|(_, result)| !result.as_ref().is_ok_and(|it| !it.is_conflict));
         persist(host, unsure.flat_map(|(part, _)| part.written_keys())).await.map_err(Abort::Unknown)?;
@@ -122,109 +102,7 @@ async fn finish_on_disks<H: Host>(host: &H, secondaries: &[Part], id: RequestId)
     Ok(())
 }
 
-/// The part of a key, which is added if necessary; `None` if the `rules` of its namespace allow none.
-#[inline]
-fn part_for<'p>(
-    host: &impl Host,
-    parts: &'p mut Vec<Part>,
-    (namespace, key): (NamespaceId, &Bytes),
-    rules: &Rules,
-) -> Option<&'p mut Part> {
-    let place = host.part_of(namespace, key, Some(rules.part_copies).filter(|copies| *copies > 0)?)?;
-    let at = parts.iter().position(|part| (part.place, part.first.0) == (place, namespace)).unwrap_or_else(|| {
-        parts.push(Part {
-            first: (namespace, key.clone()),
-            place,
-            keys: Vec::new(),
-            fences: Vec::new(),
-            effects: 0,
-            removals: 0,
-        });
-        parts.len() - 1
-    });
-    parts.get_mut(at)
-}
-
 impl Transaction {
-    /// The parts of this attempt, the primary one last; `None` if it needs locks.
-    pub(super) fn parts(&self, host: &impl Host, used: usize) -> Option<Vec<Part>> {
-        if self.times.is_some() || used > KEYS_MAX {
-            return None;
-        }
-        let (mut parts, mut bytes) = (Vec::<Part>::new(), 0);
-        // The commands of a pipeline move nothing between their keys.
-        let has_order = self.is_durable() && !self.gives_way;
-        let drafts = || self.slots.iter().filter_map(|(key, slot)| Some((key, slot, slot.draft.as_ref()?)));
-        let early = drafts().filter(|(.., draft)| !has_order || !draft.has_shrunk());
-        let late = has_order.then(|| drafts().filter(|(.., draft)| draft.has_shrunk()));
-        for (key, slot, draft) in early.chain(late.into_iter().flatten()).filter(|(.., draft)| !draft.is_blank()) {
-            bytes += draft.size_of_changes().1 + key.1.len();
-            let part =
-                part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?).filter(|_| bytes <= BYTES_MAX)?;
-            if part.keys.is_empty() {
-                part.keys.reserve(used * (bytes + 48).min(192));
-            }
-            let is_confirmed = slot.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_confirmed);
-            let read = PartKey { key: &key.1, base: draft.base(), is_confirmed, floor: draft.floor(), effect: None };
-            if draft.has_effect() {
-                draft.with_effect(|effect| PartKey { effect: Some(effect), ..read }.encode(&mut part.keys));
-                part.effects += 1;
-                part.removals += usize::from(has_order && draft.has_shrunk());
-            } else {
-                read.encode(&mut part.keys);
-            }
-        }
-        for (index, key) in (0..self.absent.len()).filter_map(|index| Some((index, self.absent.used_key(index)?))) {
-            bytes += key.1.len();
-            let (part, base) =
-                (part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?)?, self.absent.revision(index));
-            PartKey { key: &key.1, base: Some(base), is_confirmed: false, floor: Hlc::default(), effect: None }
-                .encode(&mut part.keys);
-        }
-        // A record proves no disk, so its reader must persist the keys.
-        let is_recorded = self.is_durable() && !self.fences.is_empty();
-        let written = Vec::from_iter(parts.iter().filter(|_| is_recorded).flat_map(Part::written_keys));
-        for fence @ OwnedFence { key, id, .. } in &self.fences {
-            let part = part_for(host, &mut parts, (key.0, &key.1), self.rules.get(&key.0)?)?;
-            let record = fence.record(&written);
-            bytes += record.len();
-            Fence { key: &key.1, id: *id, record: &record }.encode(&mut part.fences);
-        }
-        in_order(parts).filter(|_| bytes <= BYTES_MAX)
-    }
-
-    fn is_durable(&self) -> bool {
-        self.rules.values().any(|rules| rules.is_durable)
-    }
-
-    /// As `parts`, for strings that overwrite their keys.
-    fn parts_of_strings(
-        &self,
-        host: &impl Host,
-        namespace: NamespaceId,
-        strings: &[NewString<'_>],
-        now: Wall,
-    ) -> Option<Vec<Part>> {
-        let (rules, mut parts) = (self.rules.get(&namespace)?, Vec::new());
-        let bytes: usize = strings.iter().map(|(key, value, _)| key.len() + value.len() + 32).sum();
-        if strings.len() > KEYS_MAX || bytes > BYTES_MAX {
-            return None;
-        }
-        for &(key, value, ttl) in strings {
-            let is_valid =
-                (1..=KEY_BYTES_MAX).contains(&key.len()) && ttl != Ttl::Keep && rules.check_string(value).is_ok();
-            let effect = Effect::Put { value, expires_at: rules.expiry(now, ttl).ok().filter(|_| is_valid)? };
-            let part = part_for(host, &mut parts, (namespace, key), rules)?;
-            if part.keys.is_empty() {
-                part.keys.reserve(bytes.min(16 << 10));
-            }
-            PartKey { key, base: None, is_confirmed: false, floor: Hlc::default(), effect: Some(effect) }
-                .encode(&mut part.keys);
-            part.effects += 1;
-        }
-        in_order(parts)
-    }
-
     /// Writes strings at one moment, without drafts. A later one of the same key wins. The transaction must have opened
     /// a key of the namespace for `Access::Overwrite`, and no draft.
     ///
@@ -241,14 +119,53 @@ impl Transaction {
         let Some(parts) = self.parts_of_strings(host, namespace, strings, now) else {
             return Ok(Overwritten::NeedsDrafts);
         };
+        let terms = Terms { has_locks: false, reads_absent: false, work_ms: 0, deadline };
         for _ in 0..CONFLICTS_MAX {
-            match self.commit_parts(host, &parts, deadline).await? {
+            match self.commit_parts(host, &parts, terms).await? {
                 ByParts::Committed(acks) => return Ok(Overwritten::Committed(acks)),
                 ByParts::Conflict(key) => _ = self.contended.get_or_insert(key),
-                ByParts::Declined | ByParts::Fenced(_) => break,
+                ByParts::Declined | ByParts::Failed(_) | ByParts::Fenced(_) => break,
             }
         }
         Ok(Overwritten::Refused)
+    }
+
+    /// The request for the votes on these encoded keys, as the only part.
+    fn request<'a>(&self, id: RequestId, namespace: NamespaceId, keys: &'a [u8], terms: Terms) -> PartRequest<'a> {
+        let (flushed, times) = (self.rules[&namespace].flushed, self.times);
+        let holder = terms.has_locks.then_some((self.id, small(millis(LEASE) + terms.work_ms)));
+        PartRequest { id, role: Role::Primary, is_whole: true, flushed, holder, lowered: 0, times, fences: &[], keys }
+    }
+
+    /// Sends the chunks of all long effects but their last. It frees their changes, so the drafts must not run further
+    /// commands. Returns the reason if that fails.
+    pub(super) async fn stage<H: Host>(&mut self, host: &H, terms: Terms) -> Option<ByParts<H::Error>> {
+        let (limits, numbers) = (self.limits, host.request_numbers());
+        for key in self.keys(host, |_, slot| slot.draft.as_ref().is_some_and(|it| it.needs_chunks(&limits))).await {
+            let mut next = Some(Position::default());
+            while let Some(position) = next {
+                let slot = self.slots.get_mut(&key).expect("it was just found");
+                let (draft, mut keys, delta) =
+                    (slot.draft.as_mut().expect("it has an effect"), Vec::new(), &mut Vec::new());
+                (*delta, next) = draft.take_chunk(position, &limits);
+                let effect = Some(Effect::Chunk { index: slot.chunks, is_last: false, delta });
+                PartKey { key: &key.1, base: draft.base(), is_confirmed: true, floor: draft.floor(), effect }
+                    .encode(&mut keys);
+                slot.chunks += 1;
+                let lowered = slot.lock.as_ref().map_or(0, |lock| lock.grant.lowered);
+                // A chunk leaves no record.
+                let id = numbers.borrow_mut().begin((host.millis(), host.wall()), 0);
+                let request = PartRequest { lowered, ..self.request(id, key.0, &keys, terms) };
+                let sent =
+                    host.send(vec![call(&key, &Step::Part(PartStep::Stage(request)), terms.deadline)]).await.pop()?;
+                if let Err(failure) = self.on_result(&key, sent) {
+                    return Some(failure);
+                }
+                // The local shard may answer at once.
+                host.pause().await;
+            }
+        }
+        None
     }
 
     /// See the module.
@@ -256,37 +173,48 @@ impl Transaction {
         &mut self,
         host: &H,
         parts: &[Part],
-        deadline: u64,
-    ) -> Result<ByParts, Abort<H::Error>> {
+        terms: Terms,
+    ) -> Result<ByParts<H::Error>, Abort<H::Error>> {
+        if parts.iter().any(|part| part.keys.len() > EFFECT_BYTES_MAX) {
+            return Err(Abort::TooLarge);
+        }
         let (primary, secondaries) = parts.split_last().expect("an attempt has a part");
         let (numbers, now) = (host.request_numbers(), host.millis());
-        let id = numbers.borrow_mut().begin(now, deadline.max(now) + RECORD_KEPT_MS);
+        // The record of an unfinished attempt stays as long as the intents of its secondary parts.
+        let id = numbers.borrow_mut().begin((now, host.wall()), terms.deadline.max(now) + millis(GIVE_UP_AFTER));
         let prepare = |this: &Self, part: &Part, role| {
-            let (is_whole, flushed) = (secondaries.is_empty(), this.rules[&part.first.0].flushed);
-            let request = PartRequest { id, role, is_whole, flushed, fences: &part.fences, keys: &part.keys };
-            call(&part.first, &Step::Part(PartStep::Prepare(request)), deadline)
+            let (is_whole, lowered, fences) = (secondaries.is_empty(), part.lowered, &part.fences[..]);
+            let request =
+                PartRequest { role, is_whole, lowered, fences, ..this.request(id, part.first.0, &part.keys, terms) };
+            call(&part.first, &Step::Part(PartStep::Prepare(request)), terms.deadline)
         };
-        let finish = |part: &Part, commits| part.finish(id, commits, host.millis());
+        let ends = |parts: &[&Part]| parts.iter().map(|part| finish(part, id, false, host.millis())).collect();
 
         let (mut failure, mut prepared, mut unsure, mut acks) = (None, Vec::new(), Vec::new(), u8::MAX);
-        if !secondaries.is_empty() {
-            let role = Role::Secondary(primary.first.0, &primary.first.1[..]);
-            let results = host.send(secondaries.iter().map(|part| prepare(self, part, role)).collect()).await;
-            for (part, result) in secondaries.iter().zip(results) {
-                match result {
-                    Ok(Response { is_conflict: false, acks: votes, .. }) => {
+        let (namespace, key, lowered) = (primary.first.0, &primary.first.1[..], primary.lowered);
+        let (role, mut unsent) =
+            (Role::Secondary(PrimaryPart { namespace, key, lowered, delay_ms: small(terms.work_ms) }), secondaries);
+        while failure.is_none() && !unsent.is_empty() {
+            let sent;
+            (sent, unsent) = unsent.split_at(window(unsent));
+            for (part, result) in
+                sent.iter().zip(host.send(sent.iter().map(|it| prepare(self, it, role)).collect()).await)
+            {
+                unsure.extend(result.as_ref().is_err_and(|failed| failed.maybe_applied).then_some(part));
+                match self.on_result(&part.first, result) {
+                    Ok(votes) => {
                         acks = acks.min(votes);
                         prepared.push(part);
                     }
-                    Ok(refused) => failure = failure.or(Some(self.on_refused(part, &refused))),
-                    // Another attempt goes to another owner.
-                    Err(failed) if failed.maybe_applied => {
-                        failure = failure.or(Some(ByParts::Conflict(part.first.clone())));
-                        unsure.push(part);
-                    }
-                    Err(_) => failure = Some(ByParts::Declined),
+                    Err(refused) => failure = failure.or(Some(refused)),
                 }
             }
+        }
+        if failure.is_none() && terms.reads_absent {
+            failure = match Box::pin(self.read_absent(host, terms.deadline, true)).await {
+                Ok(true) => None,
+                Ok(false) | Err(_) => Some(ByParts::Conflict(primary.first.clone())),
+            };
         }
         let failure = match failure {
             Some(failure) => failure,
@@ -294,12 +222,15 @@ impl Transaction {
                 ByParts::Committed(votes) => {
                     if secondaries.is_empty() {
                         numbers.borrow_mut().end(id);
-                    } else if self.is_durable() {
-                        Box::pin(finish_on_disks(host, secondaries, id)).await?;
+                    } else if self.is_durable() || parts.iter().any(|part| part.lowered > 0) {
+                        Box::pin(finish_and_wait(host, secondaries, id)).await?;
                         numbers.borrow_mut().end(id);
                     } else {
                         let finishing = Rc::new(Finishing { numbers, id, missing: secondaries.len().into() });
-                        host.finish(secondaries.iter().map(|part| finish(part, true)).collect(), finishing);
+                        host.finish(
+                            secondaries.iter().map(|it| finish(it, id, true, host.millis())).collect(),
+                            finishing,
+                        );
                     }
                     return Ok(ByParts::Committed(votes.min(acks)));
                 }
@@ -308,10 +239,10 @@ impl Transaction {
         };
         // An intent that this misses finds no commit at the primary part, and ends too.
         if !unsure.is_empty() {
-            host.send_unawaited(unsure.iter().map(|part| finish(part, false)).collect());
+            host.send_unawaited(ends(&unsure));
         }
         if !prepared.is_empty() {
-            drop(host.send(prepared.iter().map(|part| finish(part, false)).collect()).await);
+            drop(host.send(ends(&prepared)).await);
         }
         numbers.borrow_mut().end(id);
         Ok(failure)
@@ -323,18 +254,17 @@ impl Transaction {
         host: &H,
         primary: &Part,
         id: RequestId,
-        prepare: Call<H::Node>,
-    ) -> Result<ByParts, Abort<H::Error>> {
+        prepare: Call,
+    ) -> Result<ByParts<H::Error>, Abort<H::Error>> {
         let error = match host.send(vec![prepare]).await.pop().ok_or(Abort::Malformed)? {
-            Ok(Response { is_conflict: false, acks, .. }) => return Ok(ByParts::Committed(acks)),
-            Ok(refused) => return Ok(self.on_refused(primary, &refused)),
             Err(failed) if failed.maybe_applied => failed.error,
-            Err(_) => return Ok(ByParts::Declined),
+            result => return Ok(self.on_result(&primary.first, result).map_or_else(|it| it, ByParts::Committed)),
         };
-        match Box::pin(resolve(host, &[(primary.first.clone(), id)], true, host.millis() + RETRY_MS)).await.pop() {
+        let (ids, deadline) = ([(primary.first.clone(), id)], host.millis() + RETRY_MS);
+        match Box::pin(resolve_with(host, &ids, primary.lowered, deadline)).await.pop() {
             Some(Resolved::Committed { acks, .. }) => {
-                // The record proves no disk.
-                if self.is_durable() {
+                // The record proves no disk, and no further copy.
+                if self.is_durable() || primary.lowered > 0 {
                     Box::pin(persist(host, primary.written_keys())).await.map_err(Abort::Unknown)?;
                 }
                 Ok(ByParts::Committed(acks))
@@ -344,14 +274,21 @@ impl Transaction {
         }
     }
 
-    fn on_refused(&mut self, part: &Part, refused: &Response) -> ByParts {
-        match PartRefusal::decode(&refused.body) {
-            Some(PartRefusal::Conflict(state)) => {
-                self.learn_of_node(part.first.0, &state);
-                ByParts::Conflict(part.first.clone())
-            }
-            Some(PartRefusal::Fenced(id)) => ByParts::Fenced(id),
-            _ => ByParts::Declined,
+    /// The votes for the part with this first key, or why it has failed.
+    fn on_result<E>(&mut self, first: &Key, result: Result<Response, CallError<E>>) -> Result<u8, ByParts<E>> {
+        match result {
+            Ok(Response { is_conflict: false, acks, .. }) => Ok(acks),
+            Ok(Response { body, .. }) => Err(match PartRefusal::decode(&body) {
+                Some(PartRefusal::Conflict(state)) => {
+                    self.learn_of_node(first.0, &state);
+                    ByParts::Conflict(first.clone())
+                }
+                Some(PartRefusal::Fenced(id)) => ByParts::Fenced(id),
+                _ => ByParts::Declined,
+            }),
+            // Another attempt goes to another owner.
+            Err(failed) if failed.maybe_applied => Err(ByParts::Conflict(first.clone())),
+            Err(failed) => Err(ByParts::Failed(failed.error)),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The requests of a transaction, which travel as `Op::Transact`, and the body of their replies.
 //!
-//! Only nodes and administrators may send them, because a step carries versions, and a log names any namespace.
+//! Only nodes and administrators may send them, because a step carries versions, and a part names any namespace.
 //! Integers are big-endian.
 
 mod part;
@@ -9,25 +9,22 @@ pub use part::{Fence, PartKey, PartRecord, PartRefusal, PartRequest, PartStep, p
 
 use super::effect::Effect;
 use super::remote::Try;
-use crate::id::{NamespaceId, TransactionId};
+use crate::id::TransactionId;
 use crate::time::Wall;
 use crate::value::crdt::Reader;
-use crate::value::mutation::put;
 use crate::value::{Hlc, Version};
-use part::{FINISH, PREPARE, RESOLVE};
+use part::{FINISH, PREPARE, RESOLVE, STAGE};
 
+// 5 to 9 are the locks and logs of 0.1.4, which must stay unknown.
 const PEEK: u8 = 1;
 const READ: u8 = 2;
 const APPLY: u8 = 3;
 const OVERWRITE: u8 = 4;
-const LOCK: u8 = 5;
-const UNLOCK: u8 = 6;
-const WRITE: u8 = 7;
-const LOG: u8 = 8;
-const FORGET: u8 = 9;
 const TRY: u8 = 10;
 const TIMED_APPLY: u8 = 11;
 const PERSIST: u8 = 15;
+const LOCK: u8 = 17;
+const UNLOCK: u8 = 18;
 
 /// The state of a key that a transaction depends on. Expiry changes it too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,31 +35,22 @@ pub struct Revision {
     pub is_live: bool,
 }
 
-/// The tag of a refill, in place of the flag of a reservation's run.
-const REFILL: u8 = 2;
-
-/// The version and run that a grant reserves for an effect. With them, every owner makes the same entry of the effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reservation {
-    /// The version of the locked entry; `ZERO` without an entry.
-    pub base: Version,
-    /// The version of the effect.
-    pub at: Version,
-    /// The first and the last mutation of the run that a delta continues.
-    pub run: Option<(Version, Version)>,
-    /// A value that the effect creates excludes all mutations up to this version.
-    pub forgotten: Version,
-    /// As in `Base`. It excludes a `run`.
-    pub is_refill: bool,
+/// What the read of a lock has found out about the key's owners.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Grant {
+    /// The votes that the key's part may commit with, because too few owners are ready; otherwise 0.
+    pub lowered: u8,
+    /// The owners hold different versions.
+    pub is_divergent: bool,
 }
 
-/// The answers that the scripts of an attempt got to `TIME`, in microseconds. The deciding owner of a key reports a
-/// later answer to an earlier writer of the key.
+/// The answers that the scripts of an attempt got to `TIME`, in microseconds. An owner of a key reports a later
+/// answer to an earlier writer of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScriptTimes {
     /// The first answer.
     pub first: u64,
-    /// The last answer; 0 if the attempt does not write the key.
+    /// The last answer.
     pub last: u64,
 }
 
@@ -76,40 +64,19 @@ pub struct LockRequest {
     /// The state that the transaction has read. The grant carries the value only if it differs. `None`: the transaction
     /// overwrites the key without reading it.
     pub known: Option<Revision>,
-    /// The transaction holds no other lock, so it may wait for an older one without a deadlock.
-    pub may_wait: bool,
-    /// The reserved version must be above this reading.
-    pub floor: Hlc,
-    /// The size of the new value, and by how much it exceeds the old one. The owner checks that it has the memory.
-    pub bytes: u32,
-    /// See `bytes`.
-    pub growth: u32,
-    /// See [`ScriptTimes`].
-    pub times: Option<ScriptTimes>,
-}
-
-/// How a write treats owners that do not answer. It rises with the age of the batch log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Urgency {
-    /// The write needs the namespace's quorums.
-    Normal,
-    /// One owner is enough, if it has the base of the effect.
-    Overdue,
-    /// The log is about to be dropped, so an owner also applies a delta whose base it lacks.
-    LastChance,
 }
 
 /// One request of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// Reads the copy of any owner, to open a draft. It never waits for a lock, and its result may be stale.
+    /// Reads the copy of any owner, to open a draft. It never waits, and its result may be stale.
     Peek {
         /// Without the value, any node answers with the rules of the namespace.
         wants_value: bool,
     },
     /// Runs a draft's mutation on an owner's snapshot of a large collection. It changes no entry.
     Try(Try<'a>),
-    /// Reads a quorum at the deciding owner, once the key has no lock.
+    /// Reads a quorum at the deciding owner, once the key has no intent.
     Read {
         /// The reply carries the value only if the key has another state.
         known: Revision,
@@ -118,7 +85,7 @@ pub enum Step<'a> {
     },
     /// As `Read`, and then writes the entry to W owners. In a durable namespace, `Ok` means that their disks have it.
     Persist,
-    /// Writes the effect of a transaction on one key, without a lock. The status is `Conflict` if the key has changed.
+    /// Writes the effect of a transaction on one key. The status is `Conflict` if the key has changed.
     Apply {
         /// The state that the effect depends on.
         base: Option<Revision>,
@@ -129,37 +96,11 @@ pub enum Step<'a> {
         /// The effect.
         effect: Effect<'a>,
     },
-    /// Locks the key at a quorum. The status is `Conflict`, without a body, if another transaction holds it.
+    /// Reads and locks the key at all its owners. The status is `Conflict`, without a body, if an older transaction
+    /// holds it.
     Lock(LockRequest),
-    /// Releases a lock without a write.
+    /// Releases a lock.
     Unlock(TransactionId),
-    /// Writes an effect with its reserved version, and releases the lock. It may be repeated, at any owner. The status
-    /// is `Conflict` if the owner lacks an earlier part.
-    Write {
-        /// The transaction.
-        id: TransactionId,
-        /// The reservation of the grant.
-        reservation: Reservation,
-        /// The effect.
-        effect: Effect<'a>,
-        /// What the owner may do without the other owners.
-        urgency: Urgency,
-    },
-    /// Stores a part of a batch log at the node that receives it.
-    Log {
-        /// The transaction.
-        id: TransactionId,
-        /// The index of this part.
-        part: u8,
-        /// The number of parts. An incomplete log is never replayed.
-        parts: u8,
-        /// The node replays the log after this time, unless it has received `Forget`.
-        replay_after_ms: u32,
-        /// Encoded [`LoggedWrite`]s.
-        writes: &'a [u8],
-    },
-    /// Drops a batch log, because all its effects are written.
-    Forget(TransactionId),
     /// A step of a commit by parts.
     Part(PartStep<'a>),
 }
@@ -167,12 +108,17 @@ pub enum Step<'a> {
 /// Whether an encoded step may change an entry.
 #[inline]
 pub fn writes(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(APPLY | TIMED_APPLY | OVERWRITE | WRITE | PREPARE | PERSIST)))
+    matches!(step.first(), Some(&(APPLY | TIMED_APPLY | OVERWRITE | PREPARE | PERSIST)))
 }
 
 /// Whether an encoded step goes to the key's deciding owner.
 pub fn is_decided(step: &[u8]) -> bool {
-    matches!(step.first(), Some(&(READ | PERSIST | APPLY | TIMED_APPLY | LOCK | UNLOCK | WRITE | TRY)))
+    matches!(step.first(), Some(&(READ | PERSIST | APPLY | TIMED_APPLY | TRY)))
+}
+
+/// Whether an encoded step goes to any owner, which asks the others.
+pub fn asks_owners(step: &[u8]) -> bool {
+    matches!(step.first(), Some(&(LOCK | STAGE)))
 }
 
 /// Whether an encoded step may be sent again although an earlier attempt may have run.
@@ -187,41 +133,17 @@ pub fn takes_vote(step: &[u8]) -> bool {
 
 /// Whether a delta may build on the value that an encoded step reads.
 pub(crate) fn may_mutate(step: &[u8]) -> bool {
-    match Step::decode(step) {
-        Some(Step::Apply { effect, .. } | Step::Write { effect, .. }) => effect.delta().is_some(),
-        Some(Step::Lock(request)) => request.known.is_some(),
-        _ => false,
-    }
+    matches!(Step::decode(step), Some(Step::Apply { effect: Effect::Delta(_), .. }))
 }
 
-/// Whether an encoded step writes without a lock, on the condition that the key is unchanged.
+/// Whether an encoded step writes on the condition that the key is unchanged.
 pub(crate) fn has_condition(step: &[u8]) -> bool {
     !is_repeatable(step) && matches!(Step::decode(step), Some(Step::Apply { base: Some(_), .. }))
 }
 
-/// Whether an encoded step requests a lock.
-pub fn is_lock(step: &[u8]) -> bool {
-    step.first() == Some(&LOCK)
-}
-
-/// An encoded `Write` with another urgency; `None` for any other step.
-pub(crate) fn with_urgency(step: &[u8], urgency: Urgency) -> Option<Vec<u8>> {
-    let Step::Write { id, reservation, effect, .. } = Step::decode(step)? else { return None };
-    Some(Step::Write { id, reservation, effect, urgency }.encode())
-}
-
-/// The index of the part that an encoded `Write` has, and whether it is the last; `None` for any other step.
-pub fn delta_part(step: &[u8]) -> Option<(u32, bool)> {
-    let Step::Write { effect: Effect::Part { index, is_last, .. }, .. } = Step::decode(step)? else { return None };
-    Some((index, is_last))
-}
-
 /// Whether an encoded step deletes its key.
 pub fn deletes(step: &[u8]) -> bool {
-    matches!(
-        Step::decode(step),
-        Some(Step::Apply { effect: Effect::Delete, .. } | Step::Write { effect: Effect::Delete, .. })
-    )
+    matches!(Step::decode(step), Some(Step::Apply { effect: Effect::Delete, .. }))
 }
 
 /// Appends the fields of a step or a reply.
@@ -255,8 +177,8 @@ impl Writer {
         self.u64(version.hlc.0).u64(version.actor.0)
     }
 
-    fn id(&mut self, id: TransactionId) -> &mut Self {
-        self.u64(id.born.0).u64(id.nonce).u32(id.round)
+    fn holder(&mut self, id: TransactionId) -> &mut Self {
+        self.u64(id.born.0).u64(id.nonce)
     }
 
     fn revision(&mut self, revision: Option<Revision>) -> &mut Self {
@@ -272,14 +194,6 @@ impl Writer {
             None => self,
         }
     }
-
-    fn reservation(&mut self, Reservation { base, at, run, forgotten, is_refill }: Reservation) -> &mut Self {
-        self.version(base).version(at).version(forgotten).u8(if is_refill { REFILL } else { run.is_some().into() });
-        if let Some((first, last)) = run {
-            self.version(first).version(last);
-        }
-        self
-    }
 }
 
 /// Reads the result of `Writer::optional`. The outer `None`: the bytes are cut off.
@@ -291,8 +205,8 @@ fn flag(rest: &mut Reader<'_>) -> Option<bool> {
     Some(rest.u8()? == 1)
 }
 
-fn id(rest: &mut Reader<'_>) -> Option<TransactionId> {
-    Some(TransactionId { born: Wall(rest.u64()?), nonce: rest.u64()?, round: rest.u32()? })
+fn holder(rest: &mut Reader<'_>) -> Option<TransactionId> {
+    Some(TransactionId { born: Wall(rest.u64()?), nonce: rest.u64()? })
 }
 
 fn revision(rest: &mut Reader<'_>) -> Option<Option<Revision>> {
@@ -305,13 +219,6 @@ fn times(rest: &mut Reader<'_>) -> Option<Option<ScriptTimes>> {
     Some(if rest.0.is_empty() { None } else { Some(ScriptTimes { first: rest.u64()?, last: rest.u64()? }) })
 }
 
-fn reservation(rest: &mut Reader<'_>) -> Option<Reservation> {
-    let (base, at, forgotten) = (rest.version()?, rest.version()?, rest.version()?);
-    let tag = rest.u8()?;
-    let run = if tag == 1 { Some((rest.version()?, rest.version()?)) } else { None };
-    Some(Reservation { base, at, run, forgotten, is_refill: tag == REFILL })
-}
-
 impl<'a> Step<'a> {
     /// Whether it writes a string or a tombstone that depends on nothing.
     pub fn is_plain_write(&self) -> bool {
@@ -321,10 +228,9 @@ impl<'a> Step<'a> {
     /// Encodes the step.
     pub fn encode(&self) -> Vec<u8> {
         let payload = match self {
-            Self::Apply { effect, .. } | Self::Write { effect, .. } => effect.bytes(),
-            Self::Log { writes, .. } => writes.len(),
+            Self::Apply { effect, .. } => effect.bytes(),
             Self::Try(attempt) => attempt.mutation.len(),
-            Self::Part(PartStep::Prepare(request)) => request.keys.len(),
+            Self::Part(PartStep::Prepare(request) | PartStep::Stage(request)) => request.keys.len(),
             _ => 0,
         };
         let mut out = Writer(Vec::with_capacity(128 + payload));
@@ -333,23 +239,13 @@ impl<'a> Step<'a> {
             Self::Read { known, times } => out.u8(READ).revision(Some(known)).times(times),
             Self::Persist => out.u8(PERSIST),
             Self::Apply { base, floor, times, effect } => {
-                let tag = if base.is_none() && effect.delta().is_none() { OVERWRITE } else { APPLY };
+                let tag = if base.is_none() && !matches!(effect, Effect::Delta(_)) { OVERWRITE } else { APPLY };
                 let tag = if times.is_some() { TIMED_APPLY } else { tag };
                 effect.encode(out.u8(tag).revision(base).u64(floor.0).times(times))
             }
-            Self::Lock(LockRequest { id, lease_ms, known, may_wait, floor, bytes, growth, times }) => {
-                out.u8(LOCK).id(id).u32(lease_ms).revision(known).u8(may_wait).u64(floor.0);
-                out.u32(bytes).u32(growth).times(times)
-            }
-            Self::Unlock(id) => out.u8(UNLOCK).id(id),
+            Self::Lock(LockRequest { id, lease_ms, known }) => out.u8(LOCK).holder(id).u32(lease_ms).revision(known),
+            Self::Unlock(id) => out.u8(UNLOCK).holder(id),
             Self::Try(ref attempt) => attempt.encode(out.u8(TRY)),
-            Self::Write { id, reservation, effect, urgency } => {
-                effect.encode(out.u8(WRITE).id(id).reservation(reservation).u8(urgency as u8))
-            }
-            Self::Log { id, part, parts, replay_after_ms, writes } => {
-                out.u8(LOG).id(id).u8(part).u8(parts).u32(replay_after_ms).raw(writes)
-            }
-            Self::Forget(id) => out.u8(FORGET).id(id),
             Self::Part(ref step) => step.encode(&mut out),
         };
         out.0
@@ -370,71 +266,15 @@ impl<'a> Step<'a> {
                     Effect::Put { .. } | Effect::Delete => tag == TIMED_APPLY || base.is_none() == (tag == OVERWRITE),
                     Effect::Touch { .. } => tag != OVERWRITE && base.is_some(),
                     Effect::Delta(_) => tag != OVERWRITE,
-                    Effect::Part { .. } => false,
+                    Effect::Chunk { .. } => false,
                 };
                 is_valid.then_some(Self::Apply { base, floor, times, effect })?
             }
-            LOCK => Self::Lock(LockRequest {
-                id: id(rest)?,
-                lease_ms: rest.u32()?,
-                known: revision(rest)?,
-                may_wait: flag(rest)?,
-                floor: Hlc(rest.u64()?),
-                bytes: rest.u32()?,
-                growth: rest.u32()?,
-                times: times(rest)?,
-            }),
-            UNLOCK => Self::Unlock(id(rest)?),
+            LOCK => Self::Lock(LockRequest { id: holder(rest)?, lease_ms: rest.u32()?, known: revision(rest)? }),
+            UNLOCK => Self::Unlock(holder(rest)?),
             TRY => Self::Try(Try::decode(rest)?),
-            WRITE => Self::Write {
-                id: id(rest)?,
-                reservation: reservation(rest)?,
-                urgency: *[Urgency::Normal, Urgency::Overdue, Urgency::LastChance].get(usize::from(rest.u8()?))?,
-                effect: Effect::decode(rest)?,
-            },
-            LOG => Self::Log {
-                id: id(rest)?,
-                part: rest.u8()?,
-                parts: rest.u8()?,
-                replay_after_ms: rest.u32()?,
-                writes: rest.0,
-            },
-            FORGET => Self::Forget(id(rest)?),
-            tag @ (PREPARE | FINISH | RESOLVE) => Self::Part(PartStep::decode(tag, rest)?),
+            tag @ (PREPARE | STAGE | FINISH | RESOLVE) => Self::Part(PartStep::decode(tag, rest)?),
             _ => return None,
-        })
-    }
-}
-
-/// One entry of a batch log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LoggedWrite<'a> {
-    /// The namespace.
-    pub namespace: NamespaceId,
-    /// The key.
-    pub key: &'a [u8],
-    /// An encoded `Step::Write`.
-    pub step: &'a [u8],
-}
-
-impl<'a> LoggedWrite<'a> {
-    /// Appends the entry to a part of a log.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.namespace.0.to_be_bytes());
-        put(out, self.key);
-        put(out, self.step);
-    }
-
-    /// The size of its encoding.
-    pub(crate) fn encoded_len(&self) -> usize {
-        3 * size_of::<u32>() + self.key.len() + self.step.len()
-    }
-
-    /// The entries of a part, up to the first one that is cut off.
-    pub fn all(part: &'a [u8]) -> impl Iterator<Item = Self> {
-        let mut rest = Reader(part);
-        std::iter::from_fn(move || {
-            Some(Self { namespace: NamespaceId(rest.u32()?), key: rest.bytes()?, step: rest.bytes()? })
         })
     }
 }
@@ -460,8 +300,10 @@ pub struct Rules {
     pub has_merge_rules: bool,
     /// The merge rules are those for sessions.
     pub has_sessions: bool,
-    /// The owners of a key, if transactions can commit by parts now; otherwise 0.
+    /// The owners of a key; 0 while a member does not know the commit.
     pub part_copies: u8,
+    /// Two layouts are active, so only the keys of one partition can form a part.
+    pub is_layout_changing: bool,
 }
 
 /// The body of the reply to `Peek`, `Read`, `Lock`, and an `Apply` that met a conflict.
@@ -473,8 +315,8 @@ pub struct KeyState<'a> {
     pub rules: Rules,
     /// The state of the key; `None` if the step asked only for the rules.
     pub revision: Option<Revision>,
-    /// The reservation of a grant.
-    pub reservation: Option<Reservation>,
+    /// The answer to a `Lock`.
+    pub grant: Option<Grant>,
     /// When the value expires.
     pub expires_at: Option<Wall>,
     /// The stored value, if it is live and the sender lacks it.
@@ -506,16 +348,18 @@ impl<'a> KeyState<'a> {
             has_merge_rules,
             has_sessions,
             part_copies,
+            is_layout_changing,
         } = self.rules;
+        let flags = u8::from(is_durable) | u8::from(has_merge_rules) << 1 | u8::from(has_sessions) << 2;
         out.u64(self.now.0).u32(value_max).optional(ttl_default).optional(ttl_max);
         out.u8(write_quorum)
-            .u8(u8::from(is_durable) | u8::from(has_merge_rules) << 1 | u8::from(has_sessions) << 2 | part_copies << 3)
+            .u8(flags | u8::from(is_layout_changing) << 3 | part_copies << 4)
             .u64(flushed.0)
             .optional(Some(large_from.into()))
             .revision(self.revision)
-            .u8(self.reservation.is_some());
-        if let Some(reservation) = self.reservation {
-            out.reservation(reservation);
+            .u8(self.grant.is_some());
+        if let Some(Grant { lowered, is_divergent }) = self.grant {
+            out.u8(lowered).u8(is_divergent);
         }
         let presence = if self.value.is_some() { HAS_VALUE } else { MAY_BE_EVICTED * u8::from(self.may_be_evicted) };
         out.optional(self.expires_at.map(|at| at.0));
@@ -538,13 +382,14 @@ impl<'a> KeyState<'a> {
                 write_quorum: rest.u8()?,
                 has_merge_rules: rest.0.first()? & 2 != 0,
                 has_sessions: rest.0.first()? & 4 != 0,
-                part_copies: rest.0.first()? >> 3,
+                is_layout_changing: rest.0.first()? & 8 != 0,
+                part_copies: rest.0.first()? >> 4,
                 is_durable: rest.u8()? & 1 != 0,
                 flushed: Hlc(rest.u64()?),
                 large_from: optional(rest)?.and_then(|bytes| bytes.try_into().ok()).unwrap_or(u32::MAX),
             },
             revision: revision(rest)?,
-            reservation: if flag(rest)? { Some(reservation(rest)?) } else { None },
+            grant: if flag(rest)? { Some(Grant { lowered: rest.u8()?, is_divergent: flag(rest)? }) } else { None },
             expires_at: optional(rest)?.map(Wall),
             value: None,
             may_be_evicted: false,

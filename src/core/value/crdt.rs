@@ -611,16 +611,6 @@ pub fn counted(value: &[u8]) -> Option<i64> {
     if is_counter { Head::decode(value).map(|(head, _)| head.total()) } else { None }
 }
 
-/// Whether a typed value has seen the mutation at `at` of the run that began with `run`.
-pub(crate) fn has_seen(value: &[u8], run: Version, at: Hlc) -> bool {
-    Head::decode(value).is_some_and(|(head, _)| head.knows(run, at))
-}
-
-/// The last mutation of the run that began with `run`, in a typed value.
-pub(crate) fn last_of_run(value: &[u8], run: Version) -> Option<Version> {
-    PeekedHead::peek(value)?.run(run).map(Run::last)
-}
-
 /// Reads integers and bytes off the front.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);

@@ -120,7 +120,7 @@ pub enum Exchange<'a> {
     },
     /// Asks a member for its hint horizon, before an early collection.
     Horizon,
-    /// The response to `Horizon`. From another shard of the same node, it announces that shard's oldest batch log.
+    /// The response to `Horizon`.
     HorizonIs {
         /// The sender has no hint below this version, in namespaces without eviction.
         horizon: Hlc,

@@ -410,7 +410,7 @@ pub enum PeerMessage<'a> {
         full: bool,
         /// The sender is about to decide on a conditional write, and another node may be doing the same.
         decides: bool,
-        /// A conditional write depends on the answer, so the read must not pass another node's lock.
+        /// A conditional write depends on the answer, so the read waits longer for a cold value.
         is_for_write: bool,
     },
     /// As `Read`, and locks the replica's copy for a transaction.
@@ -423,8 +423,6 @@ pub enum PeerMessage<'a> {
         key: KeyRef<'a>,
         /// As in `Read`.
         full: bool,
-        /// As in `Read`.
-        decides: bool,
         /// The transaction.
         holder: TransactionId,
         /// The lock ends after this time.
@@ -436,10 +434,6 @@ pub enum PeerMessage<'a> {
         hash: KeyHash,
         /// The transaction.
         holder: TransactionId,
-        /// The lock lasts until the replica has stored this version, which the sender replicates next.
-        after: Option<Version>,
-        /// Only the last renewal of the lock ends.
-        is_renewal: bool,
     },
     /// The response to `Read` and `Lock`.
     ReadReply {
@@ -601,12 +595,12 @@ pub(super) fn decode_header<'a>(decoder: &mut Decoder<'a>) -> Result<(Header, Ke
     Ok((header, key))
 }
 
-fn encode_holder(encoder: &mut Encoder<'_>, holder: TransactionId) {
-    encoder.uint(holder.born.0).fixed(holder.nonce).uint(u64::from(holder.round));
+pub(super) fn encode_holder(encoder: &mut Encoder<'_>, holder: TransactionId) {
+    encoder.uint(holder.born.0).fixed(holder.nonce);
 }
 
-fn decode_holder(decoder: &mut Decoder<'_>) -> Result<TransactionId, DecodeError> {
-    Ok(TransactionId { born: Wall(decoder.uint()?), nonce: decoder.uint()?, round: decoder.small()? })
+pub(super) fn decode_holder(decoder: &mut Decoder<'_>) -> Result<TransactionId, DecodeError> {
+    Ok(TransactionId { born: Wall(decoder.uint()?), nonce: decoder.uint()? })
 }
 
 /// The request in a forwarded frame.
@@ -648,17 +642,13 @@ impl<'a> PeerMessage<'a> {
                 encode_header(&mut encoder, header, key);
                 encoder.uint(u64::from(*full) | u64::from(*decides) << 1 | u64::from(*is_for_write) << 2);
             }
-            Self::Lock { id, header, key, full, decides, holder, lease_ms } => {
-                let mut encoder = Encoder::start(out, FrameType::Lock, *id, HEADER_FIELDS + 5);
+            Self::Lock { id, header, key, full, holder, lease_ms } => {
+                let mut encoder = Encoder::start(out, FrameType::Lock, *id, HEADER_FIELDS + 4);
                 encode_header(&mut encoder, header, key);
-                encoder.uint(u64::from(*full) | u64::from(*decides) << 1).uint(u64::from(*lease_ms));
-                encode_holder(&mut encoder, *holder);
+                encode_holder(encoder.uint(u64::from(*full)).uint(u64::from(*lease_ms)), *holder);
             }
-            Self::Unlock { hash, holder, after, is_renewal } => {
-                let mut encoder = Encoder::start(out, FrameType::Unlock, 0, 7);
-                encoder.fixed(hash.0).version(after.unwrap_or_default());
-                encode_holder(&mut encoder, *holder);
-                encoder.uint(u64::from(*is_renewal));
+            Self::Unlock { hash, holder } => {
+                encode_holder(Encoder::start(out, FrameType::Unlock, 0, 3).fixed(hash.0), *holder);
             }
             Self::ReadReply { id, hlc, state, found } => {
                 let mut encoder = Encoder::start(out, FrameType::ReadReply, *id, 2 + found.fields());
@@ -744,13 +734,9 @@ impl<'a> PeerMessage<'a> {
             FrameType::Lock => {
                 let (header, key) = decode_header(decoder)?;
                 let (wanted, lease_ms, holder) = (decoder.uint()?, decoder.small()?, decode_holder(decoder)?);
-                Self::Lock { id, header, key, full: wanted & 1 != 0, decides: wanted & 2 != 0, holder, lease_ms }
+                Self::Lock { id, header, key, full: wanted & 1 != 0, holder, lease_ms }
             }
-            FrameType::Unlock => {
-                let (hash, after) = (KeyHash(decoder.uint()?), Some(decoder.version()?));
-                let (holder, is_renewal) = (decode_holder(decoder)?, decoder.uint()? == 1);
-                Self::Unlock { hash, after: after.filter(|it| *it != Version::ZERO), holder, is_renewal }
-            }
+            FrameType::Unlock => Self::Unlock { hash: KeyHash(decoder.uint()?), holder: decode_holder(decoder)? },
             FrameType::ReadReply => {
                 let hlc = Hlc(decoder.uint()?);
                 let state = ReplicaState::of(decoder.uint()?)?;

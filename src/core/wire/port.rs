@@ -31,6 +31,9 @@ pub trait Port {
     /// order of writes can be promised.
     fn is_exact(&self, namespace: NamespaceId) -> bool;
 
+    /// Whether a member runs a version without the commit.
+    fn is_upgrading(&self) -> bool;
+
     /// Prefetches the entries of `keys`, each with whether it is written. Then calls `work`, which submits requests for
     /// them. It does not call `work` if the node cannot coordinate in this namespace now.
     fn run(

@@ -17,6 +17,7 @@ const READS_PAGES: u64 = 1 << 26;
 const EMBEDDED: u64 = 1 << 27;
 /// The position of three bits with the `WriteClass`.
 const CLASS_SHIFT: u32 = 28;
+const UNCOUNTED: u64 = 1 << 31;
 
 /// The result of a read when a cold value is not loaded in time, or when only silent owners may have an evicted key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -26,6 +27,25 @@ pub enum ReadPurpose {
     Exact,
     /// A miss, if the namespace allows eviction. The caller can get the value from its source.
     Cache,
+    /// The read only checks the result of another one, so it counts as no hit or miss.
+    Check {
+        /// As `Cache`, and otherwise as `Exact`.
+        may_miss: bool,
+    },
+}
+
+impl ReadPurpose {
+    /// Whether the result may be a miss.
+    #[inline]
+    pub fn may_miss(self) -> bool {
+        matches!(self, Self::Cache | Self::Check { may_miss: true })
+    }
+
+    /// Whether the read counts as a hit or a miss.
+    #[inline]
+    pub fn is_counted(self) -> bool {
+        !matches!(self, Self::Check { .. })
+    }
 }
 
 /// See the module.
@@ -58,14 +78,19 @@ impl RequestOptions {
         u64::from(self.takes_header) * TAKES_HEADER
             + u64::from(self.reads_pages) * READS_PAGES
             + u64::from(self.embedded) * EMBEDDED
-            + u64::from(self.purpose == ReadPurpose::Cache) * CACHE_READ
+            + u64::from(self.purpose.may_miss()) * CACHE_READ
+            + u64::from(!self.purpose.is_counted()) * UNCOUNTED
             + ((self.class as u64) << CLASS_SHIFT)
     }
 
     /// Adds the options that the field of the consistency has.
     #[inline]
     pub(super) fn with_read_bits(self, bits: u64) -> Self {
-        let purpose = if bits & CACHE_READ == 0 { ReadPurpose::Exact } else { ReadPurpose::Cache };
+        let purpose = match (bits & UNCOUNTED != 0, bits & CACHE_READ != 0) {
+            (false, false) => ReadPurpose::Exact,
+            (false, true) => ReadPurpose::Cache,
+            (true, may_miss) => ReadPurpose::Check { may_miss },
+        };
         let [takes_header, reads_pages, embedded] = [TAKES_HEADER, READS_PAGES, EMBEDDED].map(|bit| bits & bit != 0);
         let class = WriteClass::of(bits >> CLASS_SHIFT & 7).unwrap_or_default();
         Self { class, takes_header, reads_pages, purpose, embedded, ..self }

@@ -104,7 +104,11 @@ impl<'a> Draw<'a> {
             super::RequestOptions {
                 takes_header: self.pick(&[false, true]),
                 reads_pages: self.pick(&[false, true]),
-                purpose: self.pick(&[super::ReadPurpose::Exact, super::ReadPurpose::Cache]),
+                purpose: self.pick(&[
+                    super::ReadPurpose::Exact,
+                    super::ReadPurpose::Cache,
+                    super::ReadPurpose::Check { may_miss: true },
+                ]),
                 ..Default::default()
             }
         };
@@ -211,7 +215,7 @@ impl<'a> Draw<'a> {
         let partition = crate::id::PartitionId(u16::try_from(self.rng.below(1 << 15)).unwrap());
         let (after, last, epoch) = (self.time().map(|it| it.0), self.time().map(|it| it.0), self.number());
         let body = self.key;
-        let holder = crate::transaction::TransactionId { born: Wall(self.number()), nonce: self.number(), round: 3 };
+        let holder = crate::transaction::TransactionId { born: Wall(self.number()), nonce: self.number() };
         let (sequence, scope) = (LeaseSequence { process: self.number(), number: id }, self.pick(&LeaseScope::ALL));
         let lease = |message| PeerMessage::Lease { scope, message };
         let messages = [
@@ -226,21 +230,8 @@ impl<'a> Draw<'a> {
                 is_for_write: kind != ReplicationKind::Client,
             },
             PeerMessage::ReadReply { id, hlc, state, found },
-            PeerMessage::Lock {
-                id,
-                header,
-                key,
-                full,
-                decides: kind == ReplicationKind::Hint,
-                holder,
-                lease_ms: 2_000,
-            },
-            PeerMessage::Unlock {
-                hash,
-                holder,
-                after: Some(version).filter(|it| full && *it != Version::ZERO),
-                is_renewal: !full,
-            },
+            PeerMessage::Lock { id, header, key, full, holder, lease_ms: 2_000 },
+            PeerMessage::Unlock { hash, holder },
             PeerMessage::Forward { id, hash, hops: 1 + u8::from(full), request: self.request() },
             PeerMessage::ForwardReply(self.reply()),
             PeerMessage::Decided { id, epoch, version, answer: body },

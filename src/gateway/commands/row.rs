@@ -426,6 +426,11 @@ impl Command {
         self.isolation == Isolation::Usual && self.has_several_keys(request)
     }
 
+    /// Whether its handler also works without a transaction, key by key.
+    pub(crate) fn may_split(&self) -> bool {
+        matches!(self.isolation, Isolation::SeveralKeys | Isolation::Deletes)
+    }
+
     /// See `Isolation::Deletes`.
     pub(crate) fn only_deletes(&self) -> bool {
         self.isolation == Isolation::Deletes

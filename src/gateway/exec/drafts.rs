@@ -172,7 +172,7 @@ impl<'a> Drafts<'a> {
     /// Sends a step that changes nothing to the key's owner.
     async fn send(&self, key: &Key, step: Vec<u8>) -> Result<Response, Error> {
         let deadline = self.host.millis() + u64::try_from(COMMAND_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
-        let call = Call { key: key.clone(), step: step.into(), node: None, deadline };
+        let call = Call { key: key.clone(), step: step.into(), deadline };
         let result = Box::pin(self.host.send(vec![call])).await.pop().ok_or_else(malformed)?;
         result.map_err(|failed| without_effect(failed.error))
     }

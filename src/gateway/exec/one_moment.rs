@@ -1,6 +1,6 @@
 //! Reads several keys as they were at one moment, without a lock.
 //!
-//! The keys are read, and then their versions are read again. No read passes the lock of a transaction. So if no
+//! The keys are read, and then their versions are read again. No read passes the intent of a transaction. So if no
 //! version has changed, the values form a consistent snapshot. Keys under a read lease need no message for either.
 
 use crate::exec::context::Context;
@@ -35,13 +35,13 @@ pub(crate) fn needs_transaction(reply: &Reply) -> bool {
 }
 
 impl Context<'_> {
-    /// Reads the states of keys.
+    /// Reads the states of keys, to check a read with this purpose.
     pub(crate) async fn revision_hash<K: AsRef<[u8]>>(
         &self,
         keys: &[K],
         purpose: ReadPurpose,
     ) -> Result<RevisionHash, Reply> {
-        let mut hash = RevisionHash::default();
+        let (mut hash, purpose) = (RevisionHash::default(), ReadPurpose::Check { may_miss: purpose.may_miss() });
         self.for_each_revision(keys, purpose, |_, revision| hash.add(revision)).await.map(|()| hash)
     }
 

@@ -57,6 +57,11 @@ impl<C: Convert + Default + 'static> ShardPort<C> {
         self.port.has_sole_owners(namespace)
     }
 
+    /// See `Port::is_upgrading`.
+    pub(crate) fn is_upgrading(&self) -> bool {
+        self.port.is_upgrading()
+    }
+
     /// See `Port::is_exact`.
     #[inline]
     pub(crate) fn is_exact(&self, namespace: NamespaceId) -> bool {

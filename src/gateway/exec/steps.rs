@@ -8,7 +8,7 @@ use crate::exec::scheduler;
 use crate::exec::simple::copy_of;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, future::join_all, stream};
-use meshwork_client::{Error, FirstAttempt, LogHolder, Mesh, Namespace, NamespaceId, TransactionHost};
+use meshwork_client::{Error, FirstAttempt, Mesh, Namespace, NamespaceId, TransactionHost};
 use meshwork_core::pipeline::Convert;
 use meshwork_core::time::Wall;
 use meshwork_core::transaction::{Call, CallError, Finishing, Host, Key, Response};
@@ -21,10 +21,6 @@ use std::{cell::RefCell, rc::Rc, time::Duration};
 /// So many steps enter the port at once. One call of `send` has a few such slices in flight.
 const SLICE_STEPS: usize = 256;
 const SLICES_IN_FLIGHT: usize = 4;
-/// A step that drops or renews a log waits this long for others, so that they share a packet.
-const FORGET_DELAY: Duration = Duration::from_millis(20);
-/// The wait before a transaction repeats a failed step.
-const BACK_OFF: Duration = Duration::from_millis(20);
 
 type StepResult = Result<Response, CallError<Error>>;
 
@@ -73,8 +69,6 @@ struct Parts {
     /// Any namespace of that client.
     namespace: Namespace,
     port: Option<ShardPort<StepConverter>>,
-    /// The steps that wait for `FORGET_DELAY`.
-    forgets: RefCell<Vec<Call<LogHolder>>>,
     numbers: Rc<RefCell<RequestNumbers>>,
 }
 
@@ -86,7 +80,6 @@ impl StepHost {
             client: mesh.transaction_host(),
             namespace: mesh.namespace("default"),
             port,
-            forgets: RefCell::default(),
             numbers: Rc::new(RequestNumbers::new(RandomState::new().hash_one(())).into()),
         }))
     }
@@ -101,22 +94,17 @@ impl StepHost {
         self.0.port.as_ref().is_none_or(|port| port.is_exact(namespace))
     }
 
-    /// The time that decides on expiry in this node.
-    pub(crate) fn wall(&self) -> Wall {
-        self.0.namespace.node_clock()
-    }
-
     /// See `TransactionHost::peek_here`.
     pub(crate) fn peek_here<T>(&self, key: &Key, step: &[u8], take: impl FnMut(&[u8]) -> T) -> Option<T> {
         self.0.client.peek_here(key, step, take)
     }
 
     /// Sends steps of one namespace together.
-    async fn send_together(&self, calls: &[Call<LogHolder>]) -> Vec<StepResult> {
+    async fn send_together(&self, calls: &[Call]) -> Vec<StepResult> {
         let Parts { client, namespace, port, .. } = &*self.0;
         // An attempt at the port may outlast the step's deadline only while its bytes move, or its link is congested.
         let earliest = client.millis() + u64::from(WRITE_MS);
-        let fits = |call: &Call<LogHolder>| call.node.is_none() && call.deadline >= earliest;
+        let fits = |call: &Call| call.deadline >= earliest;
         let port = port.as_ref().filter(|_| calls.iter().all(fits) && namespace.may_skip_calls());
         let pending = port.and_then(|port| {
             port.begin(calls[0].key.0, calls.iter().map(|call| (&call.key.1[..], true)), |group, batch| {
@@ -135,19 +123,19 @@ impl StepHost {
 }
 
 impl Host for StepHost {
-    type Node = LogHolder;
     type Error = Error;
+
+    /// The time that decides on expiry in this node.
+    fn wall(&self) -> Wall {
+        self.0.namespace.node_clock()
+    }
 
     fn millis(&self) -> u64 {
         self.0.client.millis()
     }
 
-    fn other_nodes(&self, key: &Key) -> Vec<LogHolder> {
-        self.0.client.log_holders(key, false)
-    }
-
-    fn own_node(&self, key: &Key) -> Option<LogHolder> {
-        self.0.client.log_holders(key, true).pop()
+    fn is_first_owner(&self, key: &Key) -> bool {
+        self.0.client.is_first_owner(key)
     }
 
     fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64> {
@@ -158,12 +146,12 @@ impl Host for StepHost {
         self.0.numbers.clone()
     }
 
-    fn finish(&self, calls: Vec<Call<LogHolder>>, finishing: Rc<Finishing>) {
+    fn finish(&self, calls: Vec<Call>, finishing: Rc<Finishing>) {
         let host = self.clone();
         scheduler::spawn(async move { host.send(calls).await.iter().flatten().for_each(|it| finishing.on_reply(it)) });
     }
 
-    async fn send(&self, calls: Vec<Call<LogHolder>>) -> Vec<StepResult> {
+    async fn send(&self, calls: Vec<Call>) -> Vec<StepResult> {
         let mut slices = calls.chunk_by(|one, next| one.key.0 == next.key.0).flat_map(|run| run.chunks(SLICE_STEPS));
         if let Some(all) = slices.clone().next().filter(|first| first.len() == calls.len()) {
             return self.send_together(all).await;
@@ -176,19 +164,9 @@ impl Host for StepHost {
         Box::pin(stream::iter(&mut slices).map(send).buffered(SLICES_IN_FLIGHT).concat()).await
     }
 
-    fn send_unawaited(&self, mut calls: Vec<Call<LogHolder>>) {
+    fn send_unawaited(&self, calls: Vec<Call>) {
         let host = self.clone();
-        if calls.iter().any(|call| call.node.is_none()) {
-            return scheduler::spawn(async move { drop(host.send(calls).await) });
-        }
-        let mut forgets = self.0.forgets.borrow_mut();
-        if forgets.is_empty() {
-            scheduler::spawn(async move {
-                tokio::time::sleep(FORGET_DELAY).await;
-                drop(host.send(host.0.forgets.take()).await);
-            });
-        }
-        forgets.append(&mut calls);
+        scheduler::spawn(async move { drop(host.send(calls).await) });
     }
 
     async fn pause(&self) {
@@ -197,9 +175,5 @@ impl Host for StepHost {
 
     async fn sleep_until(&self, millis: u64) {
         tokio::time::sleep(Duration::from_millis(millis.saturating_sub(self.millis()))).await;
-    }
-
-    async fn back_off(&self) {
-        tokio::time::sleep(BACK_OFF).await;
     }
 }

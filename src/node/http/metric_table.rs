@@ -197,9 +197,9 @@ table! {
         REPLICA_READS: Counter "meshwork_replica_reads_total" [] "Replica reads answered for other coordinators.";
         HINTS_DROPPED: Counter "meshwork_hints_dropped_total" [] "Hints dropped by age or bound.";
         EFFECTS_REPLAYED: Counter "meshwork_transaction_replays_total" []
-            "Writes sent from the log of a transaction whose sender had not finished in time.";
-        BATCH_LOGS_ABANDONED: Counter "meshwork_transactions_abandoned_total" []
-            "Logs of transactions dropped after 10 minutes, with writes that no owner had taken.";
+            "Writes of committed transactions that their owners stored, because the sender had not finished in time.";
+        PARTS_ABANDONED: Counter "meshwork_transactions_abandoned_total" []
+            "Parts of transactions dropped after 5 minutes, because no owner could tell their outcome.";
         REPAIR_BYTES: Counter "meshwork_repair_bytes_total" [] "Bytes of entries sent to owners that lacked them.";
         TRANSFER_BYTES: Counter "meshwork_transfer_bytes_total" [] "Bytes of entries taken over from former owners.";
         /// A hint is a write that waits for hinted handoff.

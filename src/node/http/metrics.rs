@@ -95,7 +95,7 @@ fn feed_stats(stats: &ShardStats) {
     table::OUT_OF_MEMORY.counter(&[]).absolute(stats.out_of_memory);
     table::HINTS_DROPPED.counter(&[]).absolute(stats.hints_dropped);
     table::EFFECTS_REPLAYED.counter(&[]).absolute(stats.effects_replayed);
-    table::BATCH_LOGS_ABANDONED.counter(&[]).absolute(stats.batch_logs_abandoned);
+    table::PARTS_ABANDONED.counter(&[]).absolute(stats.parts_abandoned);
     table::CLOCK_REFUSALS.counter(&[]).absolute(stats.clock_refusals);
     table::REPAIR_BYTES.counter(&[]).absolute(stats.repair_bytes);
     table::TRANSFER_BYTES.counter(&[]).absolute(stats.moved_bytes);

@@ -64,7 +64,11 @@ impl Port for ShardPort {
     }
 
     fn is_exact(&self, namespace: NamespaceId) -> bool {
-        !self.worker_ref.borrow().inexact.contains(&namespace)
+        !self.is_upgrading() && !self.worker_ref.borrow().inexact.contains(&namespace)
+    }
+
+    fn is_upgrading(&self) -> bool {
+        self.worker_ref.borrow().is_upgrading
     }
 
     fn run(

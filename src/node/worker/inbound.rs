@@ -264,8 +264,8 @@ impl Worker {
     pub(crate) fn is_disk_overloaded(&self, request: &Request<'_>) -> bool {
         let writes = match request.op {
             Op::Put { .. } | Op::Mutate { .. } | Op::Query { .. } | Op::Delete { .. } | Op::Touch { .. } => true,
-            // Effects that are logged must not be refused; their locks are.
-            Op::Transact { step } => step::is_lock(step) || !step::is_repeatable(step),
+            // The end of a part that has committed must not be refused.
+            Op::Transact { step } => !step::is_repeatable(step),
             Op::Get | Op::Inspect | Op::List { .. } | Op::Vote { .. } => false,
         };
         writes

@@ -104,6 +104,8 @@ pub(crate) struct Worker {
     pub(crate) sole_owners: BTreeSet<NamespaceId>,
     /// See `Port::is_exact`.
     pub(crate) inexact: BTreeSet<NamespaceId>,
+    /// See `Port::is_upgrading`.
+    pub(crate) is_upgrading: bool,
     /// The layout that is read.
     pub(crate) layout: Option<LayoutName>,
     pub(crate) access: NamespaceAcl,
@@ -165,6 +167,7 @@ impl Worker {
             durable: BTreeSet::new(),
             sole_owners: BTreeSet::new(),
             inexact: BTreeSet::new(),
+            is_upgrading: false,
             layout: None,
             access: NamespaceAcl::default(),
             settings,
@@ -377,9 +380,8 @@ impl Worker {
         let is_one_node = view.ring.as_ref().is_some_and(|ring| ring.width() == 1);
         let sole = view.namespaces.iter().filter(|(_, it)| (is_one_node || it.n == 1) && !it.ack.is_durable());
         self.sole_owners = sole.map(|(id, _)| id).collect();
-        let lacks_commit = view.has_member_without_commit();
-        let inexact = view.namespaces.iter().filter(|(_, it)| lacks_commit || !it.is_exact());
-        self.inexact = inexact.map(|(id, _)| id).collect();
+        self.is_upgrading = view.has_member_without_commit();
+        self.inexact = view.namespaces.iter().filter(|(_, it)| !it.is_exact()).map(|(id, _)| id).collect();
         self.layout = view.ring.as_ref().map(|ring| ring.name());
         let access = NamespaceAcl::of(&view);
         // Shard 0 publishes the ACL, because it gets each view first.

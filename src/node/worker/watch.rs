@@ -88,7 +88,7 @@ impl WatchedWrites {
                         .map(|(_, write, _)| write.into_change(None))
                         .collect();
                 }
-                PartStep::Resolve { .. } => return Vec::new(),
+                PartStep::Resolve { .. } | PartStep::Stage(_) => return Vec::new(),
             },
             _ if !request.writes() => return Vec::new(),
             Op::Transact { step } => vec![write(request.key, step::deletes(step))],

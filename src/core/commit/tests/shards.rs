@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const SETTLED: Duration = Duration::from_secs(6);
 
-fn commit_message<'a>(message: &PeerMessage<'a>) -> Option<CommitMessage<'a>> {
+pub(super) fn commit_message<'a>(message: &PeerMessage<'a>) -> Option<CommitMessage<'a>> {
     let PeerMessage::Commit { frame, .. } = *message else { return None };
     Some(CommitMessage::decode(frame).expect("a shard has encoded it").1)
 }
@@ -22,7 +22,7 @@ fn is_prepare(message: &PeerMessage<'_>) -> bool {
 }
 
 /// A mesh with a counter at 1, the call that adds to it, and its owners.
-fn counter(nodes: usize) -> (Rig, Call, [usize; 3]) {
+pub(super) fn counter(nodes: usize) -> (Rig, Call, [usize; 3]) {
     let (mut rig, call) = (Rig::new(RigConfig { nodes, ..RigConfig::default() }), add("visits", 1));
     rig.run_for(SETTLED);
     let owners: [usize; 3] = rig.owners(&call).try_into().expect("three copies");
@@ -37,10 +37,10 @@ fn race(rig: &mut Rig, call: &Call, rounds: usize) -> Vec<CallResult> {
     tickets.into_iter().map(|ticket| rig.wait(ticket)).collect()
 }
 
-fn assert_at_rest(rig: &mut Rig) {
+pub(super) fn assert_at_rest(rig: &mut Rig) {
     rig.run_for(SETTLED);
     for shard in rig.nodes.iter().filter_map(|node| node.shard.as_ref()) {
-        assert_eq!((shard.open_transactions(), shard.is_coordinating()), ((0, 0), false));
+        assert_eq!((shard.open_transactions(), shard.is_coordinating()), (0, false));
     }
 }
 
@@ -83,6 +83,25 @@ fn a_plain_write_keeps_its_version_if_the_intents_that_it_meets_abort() {
     assert_eq!(edits.map(|edit| number(&rig.wait(edit))).iter().sum::<i64>(), 41 + 42);
     assert_eq!(rig.stats(0).restamps, 0);
     assert_at_rest(&mut rig);
+}
+
+#[test]
+fn a_plain_write_below_an_effect_is_not_lost() {
+    let (mut rig, ..) = counter(3);
+    rig.set_fate(|from, _, message| match message {
+        PeerMessage::Replicate { .. } => Fate::Hold,
+        message if from == 0 && commit_message(message).is_some() => Fate::Drop,
+        message if matches!(commit_message(message), Some(CommitMessage::Vote(_))) => Fate::Hold,
+        _ => Fate::Deliver,
+    });
+    let write = rig.ask(0, &Call::put("new", "plain"));
+    rig.run_for(Duration::from_millis(5));
+    let lock = rig.ask(1, &Call::put("new", "first").when(Condition::IfAbsent));
+    rig.run_for(Duration::from_millis(5));
+    rig.clear_fate();
+    rig.release();
+    assert_eq!([write, lock].map(|ticket| rig.wait(ticket).status), [Status::Ok; 2]);
+    assert_eq!(rig.call(2, &Call::get("new").r(3)).value.as_deref(), Some(&b"plain"[..]));
 }
 
 #[test]

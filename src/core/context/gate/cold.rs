@@ -51,7 +51,7 @@ fn need_of(intent: &Intent<'_>) -> Option<Need> {
         Intent::Vote { .. } => Need::Read(READ_WAIT),
         Intent::Query(_) | Intent::Replace(..) | Intent::Mutate { .. } => Need::Value,
         Intent::Step(_, step) => match step.as_ref()? {
-            Step::Peek { wants_value: false } | Step::Log { .. } | Step::Forget(_) | Step::Part(_) => return None,
+            Step::Peek { wants_value: false } | Step::Part(_) => return None,
             Step::Unlock(_) => Need::Nothing,
             _ => Need::Value,
         },

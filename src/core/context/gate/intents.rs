@@ -16,19 +16,21 @@ use super::locks::Class;
 use super::queue::Reason;
 use super::{LockPassage, waiting};
 use crate::context::ledger::Account;
-use crate::context::voters::Voters;
+use crate::context::voters::{VoterSet, Voters};
 use crate::context::{Context, Source};
-use crate::id::{KeyBytes, KeyHash, NamespaceId};
+use crate::id::{KeyBytes, KeyHash, NamespaceId, NodeId};
 use crate::intent::{Classified, Intent};
 use crate::limits::READ_TIMEOUT;
 use crate::origin::Origin;
-use crate::storage::NamespaceSlot;
+use crate::storage::{NamespaceSlot, Reserve};
 use crate::time::Mono;
 use crate::transaction::step::Step;
-use crate::value::{Entry, Hlc, OwnedEntry, Version};
+use crate::value::large::Large;
+use crate::value::mutation::with_empty_run;
+use crate::value::{Entry, Hlc, Kind, OwnedEntry, Version};
 use crate::wire::Request;
 use crate::wire::commit::{AttemptId, ReplyRecord, RequestId, Role};
-use crate::wire::peer::{KeyRef, Replicated};
+use crate::wire::peer::{KeyRef, ReplicaState, Replicated};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 use std::time::Duration;
@@ -50,9 +52,15 @@ pub(crate) struct KeyEffect {
     pub(crate) base: Version,
     /// The new entry; `None` if there is none, or it is stored.
     pub(crate) effect: Option<OwnedEntry>,
+    /// The collection that the chunks of a long delta have made. The effect has only its header.
+    pub(crate) elements: Option<Box<Large>>,
 }
 
 impl KeyEffect {
+    pub(crate) fn new(key: &KeyRef<'_>, base: Version, effect: Option<OwnedEntry>) -> Self {
+        Self { hash: key.hash, key: KeyBytes::from(key.key), base, effect, elements: None }
+    }
+
     pub(crate) fn key_ref(&self, namespace: NamespaceId) -> KeyRef<'_> {
         KeyRef { namespace, hash: self.hash, key: &self.key }
     }
@@ -76,6 +84,8 @@ pub(crate) struct WriteIntent {
     pub(crate) rounds: u8,
     /// Requests wait for its outcome.
     pub(crate) is_blocking: bool,
+    /// The voters that may have restarted since it was placed.
+    pub(crate) lost: VoterSet,
 }
 
 impl WriteIntent {
@@ -168,9 +178,28 @@ impl WriteIntents {
         self.intents.iter().map(|(hash, (intent, _))| (hash, intent))
     }
 
+    /// The link to a node has closed.
+    pub(crate) fn on_link_lost(&mut self, node: NodeId) {
+        self.intents.values_mut().for_each(|(intent, _)| intent.lost |= intent.voters.bit(node));
+    }
+
     /// The keys of the intents that `selects`, in their order.
     pub(crate) fn hashes(&self, selects: impl Fn(&WriteIntent) -> bool) -> Vec<KeyHash> {
         self.intents.hashes(|(intent, _)| selects(intent))
+    }
+
+    /// Frees the keys of the part with this hash.
+    #[inline]
+    fn uncover(&mut self, part: KeyHash, keys: &[KeyEffect]) {
+        if self.part_keys.is_empty() {
+            return;
+        }
+        for key in keys {
+            drop(self.part_keys.find_entry(spread(key.hash), |it| *it == (key.hash, part)).map(|it| it.remove().0));
+        }
+        if self.part_keys.is_empty() {
+            self.part_keys.shrink_to(KEPT_ENTRIES, |(key, _)| spread(*key));
+        }
     }
 
     /// The proposer has said that this attempt has committed.
@@ -189,7 +218,7 @@ impl WriteIntents {
 }
 
 impl Context {
-    /// Whether a lock or an intent keeps the local copy from answering at once.
+    /// Whether a lock or an intent keeps the local copy from changing at once.
     #[inline]
     pub(crate) fn is_locked(&self, hash: KeyHash) -> bool {
         self.locks.contains(hash) || self.intents.blocks(hash)
@@ -199,7 +228,6 @@ impl Context {
     pub(crate) fn place_intent(&mut self, hash: KeyHash, intent: WriteIntent, bytes: u64) {
         self.ledger.add(Account::Intents, bytes);
         for key in &intent.keys {
-            debug_assert!(!self.locks.contains(key.hash), "a lock excludes an intent");
             debug_assert!(self.intents.covering(key.hash).is_none(), "at most one intent covers a key");
             self.in_use().enter(key.hash);
             if intent.role.is_part() {
@@ -217,16 +245,51 @@ impl Context {
         for key in &intent.keys {
             self.in_use().leave(key.hash);
         }
-        if intent.role.is_part() {
-            let part_keys = &mut self.intents.part_keys;
-            for key in &intent.keys {
-                part_keys.find_entry(spread(key.hash), |it| *it == (key.hash, hash)).expect("it was entered").remove();
-            }
-            if part_keys.is_empty() {
-                part_keys.shrink_to(KEPT_ENTRIES, |(key, _)| spread(*key));
+        self.intents.uncover(hash, &intent.keys);
+        Some(intent)
+    }
+
+    /// Lets requests pass an intent that no recovery can end. A secondary part also gives up its keys, because their
+    /// own owners may well be voting. If it commits later, its effects merge with the newer entries.
+    #[cold]
+    pub(crate) fn stop_blocking(&mut self, hash: KeyHash) {
+        self.doubt_keys(hash);
+        self.wake_waiters(hash);
+        let Some((mut intent, bytes)) = self.intents.intents.remove(hash) else { return };
+        intent.is_blocking = false;
+        if matches!(intent.role, Role::Secondary(_)) {
+            self.intents.uncover(hash, &intent.keys);
+            intent.effects().for_each(|(key, effect, _)| self.leave_run(&key, &effect));
+        }
+        self.intents.intents.insert(hash, (intent, bytes));
+    }
+
+    /// Begins a new run in the held value, if an undecided effect continues one of this process. In that run, later
+    /// edits would claim to have seen the effect.
+    fn leave_run(&mut self, key: &KeyRef<'_>, effect: &Entry<'_>) {
+        let is_own = Kind::of_value(effect.value()).is_some() && effect.version.actor == self.config.actor;
+        let Some(slot) = self.replica.slot(key.namespace).filter(|_| is_own) else { return };
+        let Some(held) = self.replica.held(slot, key) else { return };
+        let version = Version { hlc: held.version.max(effect.version).hlc.next(), actor: self.config.actor };
+        let Some(value) = with_empty_run(held.value(), version) else { return };
+        let entry = OwnedEntry { version, value: Some(value.into()), ..OwnedEntry::from(&held) };
+        self.replica.raise_clock(version.hlc, self.now);
+        // Without memory for the run, a late effect may be dropped.
+        let _ = self.replica.hold(self.now, slot, key, &entry.as_entry(), Reserve::Use.into());
+        self.mark_urgent(key.hash);
+    }
+
+    /// Stores the collections that the chunks of a committed part have made. Their effects then need no pull.
+    #[inline]
+    pub(crate) fn store_elements(&mut self, slot: NamespaceSlot, intent: &WriteIntent) {
+        for it in &intent.keys {
+            if let (Some(effect), Some(elements)) = (&it.effect, &it.elements)
+                && self.state_for(&it.key_ref(intent.namespace)) != ReplicaState::Fallback
+            {
+                let (key, elements) = (it.key_ref(intent.namespace), Some(Large::clone(elements)));
+                self.merge_large(slot, &key, &effect.as_entry(), elements, Reserve::Use);
             }
         }
-        Some(intent)
     }
 
     /// Serves the keys of an intent under no read lease (`doubt`).
@@ -241,7 +304,7 @@ impl Context {
         let part = self.intents.get(hash).filter(|intent| intent.role.is_part());
         for hash in part.iter().flat_map(|part| &part.keys).map(|key| key.hash).chain([hash]) {
             if self.waiters.has_waiters((hash, Reason::Lock)) {
-                self.locks.report_end(hash);
+                self.locks.report_now(hash);
             }
         }
     }
@@ -298,9 +361,7 @@ impl Context {
             Intent::Read | Intent::Query(_) | Intent::Vote { .. } => Class::Plain,
             Intent::Replace(..) | Intent::Mutate { .. } => Class::Edit,
             Intent::Step(_, Some(Step::Lock(request))) => Class::Lock(request.id),
-            Intent::Step(_, Some(Step::Read { .. } | Step::Persist | Step::Apply { .. } | Step::Write { .. })) => {
-                Class::Edit
-            }
+            Intent::Step(_, Some(Step::Read { .. } | Step::Persist | Step::Apply { .. })) => Class::Edit,
             Intent::Step(..) | Intent::Write { .. } | Intent::Inspect | Intent::List { .. } => {
                 return LockPassage::Passes;
             }

@@ -2,24 +2,22 @@
 //!
 //! | request at a locked key | waits | and then |
 //! |---|---|---|
-//! | read, plain write | 40 ms | is refused, and its sender repeats it |
-//! | edit, conditional write, validation | 100 ms | the same |
+//! | read; copy of another coordinator's write; lock of an older transaction | no | passes |
+//! | plain write | 40 ms | is refused, and its sender repeats it |
+//! | edit, conditional write | 100 ms | the same |
 //! | edit that its own node retries | until its deadline | has an unknown outcome |
-//! | lock, of an older transaction or one without other locks | 100 ms | gets `Conflict` |
-//! | any other lock | no | gets `Conflict` |
+//! | lock of a younger transaction | 100 ms | gets `Conflict` |
 
-use super::locks::{Class, LOCK_BYTES, Lapsed};
+use super::locks::{Class, LOCK_BYTES};
 use super::queue::{Reason, Waiter};
 use super::waiting;
 use crate::context::Context;
-use crate::id::{KeyHash, NodeId, TransactionId};
+use crate::id::{KeyHash, TransactionId};
 use crate::intent::{Classified, Intent};
+use crate::limits::TIMER_SLACK;
 use crate::origin::{Origin, Sender};
-use crate::storage::{Lookup, PutOptions};
 use crate::transaction::LEASE_MAX;
-use crate::transaction::effect::with_new_run;
 use crate::transaction::step::Step;
-use crate::wire::peer::KeyRef;
 use bytes::BytesMut;
 use std::time::Duration;
 
@@ -27,16 +25,6 @@ use std::time::Duration;
 pub(crate) const PLAIN_WAIT: Duration = Duration::from_millis(40);
 /// An edit or a lock request is refused after this time. It is below the soft timeout of a forwarded write.
 const EDIT_WAIT: Duration = Duration::from_millis(100);
-/// Waits end up to this much early, so that one timeout serves many of them.
-const TIMER_SLACK: Duration = Duration::from_millis(4);
-
-/// How a request behaves at a key that `holder` has locked.
-enum Conduct {
-    Passes,
-    Waits(Class),
-    /// It is the lock of a younger transaction, which must release its other locks first.
-    Dies,
-}
 
 /// As `Passage`, at a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,28 +37,18 @@ pub(crate) enum LockPassage {
     },
 }
 
-fn conduct(intent: &Intent<'_>, holder: TransactionId) -> Conduct {
+/// The class in which a request waits at a lock; `None` if it passes.
+fn class_of(intent: &Intent<'_>) -> Option<Class> {
     match *intent {
-        Intent::Inspect | Intent::List { .. } => Conduct::Passes,
-        Intent::Read | Intent::Query(_) | Intent::Vote { .. } | Intent::Write { .. } => Conduct::Waits(Class::Plain),
-        Intent::Replace(..) | Intent::Mutate { .. } => Conduct::Waits(Class::Edit),
-        Intent::Step(_, step) => match step {
-            Some(Step::Lock(request)) if request.id == holder => Conduct::Passes,
-            Some(Step::Lock(request)) if request.may_wait || request.id < holder => {
-                Conduct::Waits(Class::Lock(request.id))
-            }
-            Some(Step::Lock(_)) => Conduct::Dies,
-            Some(Step::Write { id, .. }) if id == holder => Conduct::Passes,
-            Some(ref step) if step.is_plain_write() => Conduct::Waits(Class::Plain),
-            Some(Step::Read { .. } | Step::Persist | Step::Apply { .. } | Step::Write { .. }) => {
-                Conduct::Waits(Class::Edit)
-            }
-            // It looks at the locks of all its keys itself.
-            Some(Step::Part(_)) => Conduct::Passes,
-            Some(Step::Peek { .. } | Step::Try(_) | Step::Unlock(_) | Step::Log { .. } | Step::Forget(_)) | None => {
-                Conduct::Passes
-            }
-        },
+        Intent::Write { .. } => Some(Class::Plain),
+        Intent::Replace(..) | Intent::Mutate { .. } => Some(Class::Edit),
+        Intent::Step(_, Some(Step::Lock(request))) => Some(Class::Lock(request.id)),
+        Intent::Step(_, Some(ref step @ Step::Apply { .. })) => {
+            Some(if step.is_plain_write() { Class::Plain } else { Class::Edit })
+        }
+        // A part looks at the locks of all its keys itself.
+        Intent::Step(..) | Intent::Read | Intent::Query(_) | Intent::Vote { .. } => None,
+        Intent::Inspect | Intent::List { .. } => None,
     }
 }
 
@@ -78,48 +56,33 @@ impl Context {
     /// Whether a request can be answered at once although its key may be locked, and resumes no other request.
     #[inline]
     pub(crate) fn passes_alone(&self, Classified { hash, intent, .. }: &Classified<'_>) -> bool {
-        !self.intents.blocks(*hash)
-            && self.locks.holder(*hash).is_none_or(|(holder, _)| {
-                matches!(intent, Intent::Step(_, Some(Step::Peek { .. } | Step::Try(_))))
-                    || matches!(conduct(intent, holder), Conduct::Passes)
-                        && !self.waiters.has_waiters((*hash, Reason::Lock))
-            })
+        let is_draft = matches!(intent, Intent::Step(_, Some(Step::Peek { .. } | Step::Try(_))));
+        let only_reads = || is_draft || class_of(intent).is_none() && !matches!(intent, Intent::Step(..));
+        !self.intents.blocks(*hash) && (!self.locks.contains(*hash) || only_reads())
     }
 
     /// Decides on a request that this shard coordinates, if its key is locked.
     #[inline]
     pub(crate) fn pass_lock(&mut self, origin: Origin, classified: &Classified<'_>) -> LockPassage {
-        let Some((holder, _)) = self.locks.holder(classified.hash) else { return LockPassage::Passes };
-        let class = match conduct(&classified.intent, holder) {
-            Conduct::Passes => return LockPassage::Passes,
-            Conduct::Waits(class) => class,
-            Conduct::Dies => return LockPassage::Refused { is_lock: true },
+        let hash = classified.hash;
+        let Some(Some(class)) = self.locks.contains(hash).then(|| class_of(&classified.intent)) else {
+            return LockPassage::Passes;
+        };
+        let longest = match (class, origin) {
+            (Class::Lock(id), _) if !self.locks.stops(hash, Some(id)) => return LockPassage::Passes,
+            // A refusal would leave the outcome of its first attempt unknown.
+            (_, Origin::Retry { .. }) => LEASE_MAX,
+            (Class::Plain, _) => PLAIN_WAIT,
+            (Class::Edit | Class::Lock(_), _) => EDIT_WAIT,
         };
         let (sender, encode) = waiting(self.now.mono, origin, classified.request);
-        let waits = match origin {
-            // A refusal would leave the outcome of its first attempt unknown.
-            Origin::Retry { .. } => self.wait_for_end(classified.hash, (class, LEASE_MAX), sender, encode),
-            _ => self.wait_at_lock(classified.hash, class, sender, encode),
-        };
-        match class {
-            _ if waits => LockPassage::Waits,
-            Class::Plain | Class::Edit => LockPassage::Refused { is_lock: false },
-            Class::Lock(_) => LockPassage::Refused { is_lock: true },
+        match self.wait_for_end(hash, (class, longest), sender, encode) {
+            true => LockPassage::Waits,
+            false => LockPassage::Refused { is_lock: matches!(class, Class::Lock(_)) },
         }
     }
 
-    /// Queues a frame at a locked key. Returns `false` if it has waited its longest time, or finds no memory.
-    pub(crate) fn wait_at_lock(
-        &mut self,
-        hash: KeyHash,
-        class: Class,
-        sender: Sender,
-        encode: impl FnOnce(&mut BytesMut),
-    ) -> bool {
-        self.wait_for_end(hash, (class, if class == Class::Plain { PLAIN_WAIT } else { EDIT_WAIT }), sender, encode)
-    }
-
-    /// As `wait_at_lock`, at a lock or an intent, and for at most `longest`.
+    /// Queues a frame at a lock or an intent. Returns `false` if it has waited for `longest`, or finds no memory.
     #[cold]
     pub(crate) fn wait_for_end(
         &mut self,
@@ -133,7 +96,7 @@ impl Context {
         let has_time = until > now + TIMER_SLACK && !matches!(sender, Sender::Client(_, deadline) if deadline <= now);
         let until = if let Sender::Client(_, deadline) = sender { until.min(deadline) } else { until };
         let waits = has_time && self.wait(place, Waiter { class, ..Waiter::new(sender, Some(until), encode) });
-        if waits && self.locks.contains(hash) {
+        if waits {
             self.locks.report_end(hash);
         }
         waits
@@ -155,40 +118,19 @@ impl Context {
         Some((hash, self.waiters.take_overdue((hash, Reason::Lock), time)))
     }
 
-    /// Locks this copy for another node. Returns `false` if there is no memory.
-    pub(crate) fn lock_for_peer(
-        &mut self,
-        from: NodeId,
-        key: &KeyRef<'_>,
-        (id, lease_ms): (TransactionId, u32),
-    ) -> bool {
+    /// Locks this copy. Returns `false` if there is no memory.
+    pub(crate) fn lock(&mut self, hash: KeyHash, id: TransactionId, lease_ms: u32) -> bool {
         let fits = self.make_room_for(LOCK_BYTES);
         if fits {
-            let lease = Duration::from_millis(u64::from(lease_ms)).min(LEASE_MAX);
-            self.locks.lock(key.hash, id, from, self.now.mono + lease);
+            self.locks.lock(hash, id, self.now.mono + Duration::from_millis(lease_ms.into()).min(LEASE_MAX));
         }
         fits
     }
 
-    /// Ends a lock as if its lease were over. Its effect may still arrive, so the key may begin a new run.
-    pub(crate) fn abandon_lock(&mut self, hash: KeyHash, id: TransactionId) {
-        self.locks.abandon(hash, id, self.now.mono);
-        self.expire_locks();
-    }
-
-    /// Ends the leases that are over. A key with an open reservation begins a new run.
-    pub(crate) fn expire_locks(&mut self) {
-        for Lapsed { namespace, hash, key } in self.locks.expire(self.now.mono) {
-            let Some(slot) = self.replica.slot(namespace) else { continue };
-            let Lookup::Found(held) = self.replica.peek(slot, hash, &key) else { continue };
-            if let Some(entry) = with_new_run(&held, self.config.actor) {
-                self.replica.raise_clock(entry.version.hlc, self.now);
-                let key = KeyRef { namespace, hash, key: &key };
-                // Without memory for the run, a late effect may be dropped.
-                let _ = self.replica.hold(self.now, slot, &key, &entry.as_entry(), PutOptions::default());
-                self.mark_urgent(hash);
-            }
-        }
+    /// Ends the lock of a transaction, and drops the chunks of its long effect.
+    pub(crate) fn unlock(&mut self, hash: KeyHash, id: TransactionId) {
+        self.locks.unlock(hash, id);
+        self.snapshots.effects.remove(&(hash, id));
     }
 }
 

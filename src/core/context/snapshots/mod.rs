@@ -42,13 +42,13 @@ pub(crate) struct Snapshot {
     pub(crate) until: Mono,
 }
 
-/// A collection with the first parts of a long effect.
+/// A collection with the first chunks of a long delta.
 #[derive(Debug)]
 pub(crate) struct StagedEffect {
     pub(crate) staged: Staged,
-    /// The version of the entry that it builds on.
-    pub(crate) held: Option<Version>,
-    pub(crate) parts: u32,
+    /// The base of its attempt.
+    pub(crate) base: Version,
+    pub(crate) chunks: u32,
     /// The weight that it will add to its namespace.
     pub(crate) growth: u64,
     pub(crate) until: Mono,
@@ -58,7 +58,7 @@ pub(crate) struct StagedEffect {
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     kept: BTreeMap<(KeyHash, Holder), Snapshot>,
-    /// Each has the lock of its key, which bounds their number.
+    /// Their transactions have locked their keys, which bounds their number.
     pub(crate) effects: BTreeMap<(KeyHash, TransactionId), StagedEffect>,
     /// They have their own limit, because their long leases would displace all others.
     pub(crate) readers: Readers,

@@ -26,7 +26,7 @@ use crate::storage::{Full, is_flushed};
 use crate::value::large::{Large, has_deltas};
 use crate::value::{Entry, OwnedEntry, Version};
 use crate::wire::client::{QuorumInfo, Reply, ReplyBody, Status};
-use crate::wire::commit::{ReplyRecord, Role};
+use crate::wire::commit::{PartTerms, ReplyRecord, Role};
 use crate::wire::frame::Decoder;
 use bytes::BytesMut;
 use std::collections::VecDeque;
@@ -192,20 +192,29 @@ pub(super) fn repeat_reply(
     }
 }
 
-/// Checks that this node can keep the intent of a proposal, and store its effect.
-fn check_room(cx: &mut Context, rules: &NamespaceRules, proposal: &Proposal<'_>, answers: u64) -> Result<(), Refused> {
-    let too_large = || refused(Status::TooLarge, "key and value are too large for this node's memory limit");
-    let key = &proposal.keys[0].key;
-    if let Some(effect) = key.effect.as_ref().map(OwnedEntry::as_entry) {
+/// The refusal of an effect that this node cannot store.
+pub(super) fn refusal_of(cx: &mut Context, rules: &NamespaceRules, unfit: Unfit) -> Refused {
+    match unfit {
+        Unfit::TooLarge => refused(Status::TooLarge, "key and value are too large for this node's memory limit"),
+        Unfit::Full(full) => Refused(Status::OutOfMemory, cx.replica.out_of_memory(rules.slot, full.message())),
+    }
+}
+
+/// Checks that this node can keep the intent of a proposal and so many `more` bytes, and store its effects.
+pub(super) fn check_room(
+    cx: &mut Context,
+    rules: &NamespaceRules,
+    proposal: &Proposal<'_>,
+    more: u64,
+) -> Result<(), Refused> {
+    for key in proposal.keys.iter().map(|it| &it.key) {
+        let Some(effect) = key.effect.as_ref().map(OwnedEntry::as_entry) else { continue };
         if rules.ack.is_durable() && cx.config.disk && cx.replica.is_disk_behind(effect.value().is_empty()) {
             return Err(refused(Status::Overloaded { retry_after_ms: 100 }, DISK_BEHIND));
         }
-        check_fits(cx, rules, &key.key_ref(proposal.namespace), &effect).map_err(|unfit| match unfit {
-            Unfit::TooLarge => too_large(),
-            Unfit::Full(full) => Refused(Status::OutOfMemory, cx.replica.out_of_memory(rules.slot, full.message())),
-        })?;
+        check_fits(cx, rules, &key.key_ref(proposal.namespace), &effect).map_err(|it| refusal_of(cx, rules, it))?;
     }
-    let fits = cx.make_room_for(proposal.bytes() + answers);
+    let fits = cx.make_room_for(proposal.bytes() + more);
     if fits { Ok(()) } else { Err(refused(Status::OutOfMemory, Full::Memory.message())) }
 }
 
@@ -281,17 +290,19 @@ impl Coordinator {
         let seen = found.map(|found| found.version).max(basis.newest).unwrap_or_default();
         let base = seen.max(cx.replica.flushed(subject.slot));
         let key = ProposedKey {
-            key: KeyEffect { hash: subject.hash, key: subject.key, base, effect },
+            key: KeyEffect { hash: subject.hash, key: subject.key, base, effect, elements: None },
             // Only a read shows what the other owners have forgotten.
             known: if basis.newest.is_some() { known } else { base },
             has_read: basis.newest.is_some(),
             patch: patch.flatten().filter(|_| cx.view.other_layout.is_none()),
+            chunk: None,
         };
         let proposal = Proposal {
             namespace: subject.namespace,
             hash: subject.hash,
             role: Role::Edit,
             quorum: commit_quorum(&rules),
+            terms: PartTerms::default(),
             asked: reachable(cx, &voters),
             voters,
             keys: [key].into(),

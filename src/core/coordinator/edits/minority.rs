@@ -1,4 +1,5 @@
-//! Decides whether an edit may run without the commit (commit/README.md, "Without the commit").
+//! Decides whether an edit may run without the commit, or a part with a lowered quorum (commit/README.md, "Without the
+//! commit").
 //!
 //! A node that loses its links finds all other owners down, while those go on voting. So its own view never allows an
 //! edit. The responses to the edit's read must show that no quorum can vote.
@@ -7,8 +8,8 @@ use super::routing::is_exact;
 use crate::context::Context;
 use crate::context::voters::commit_quorum;
 use crate::coordinator::read_quorum::{ReadQuorum, ReadResponse};
-use crate::coordinator::request::{ConditionalOp, ConditionalWrite, Refused, RequestKey, refused};
-use crate::transaction::step::Step;
+use crate::coordinator::request::{ConditionalWrite, Refused, RequestKey, refused};
+use crate::coordinator::transactions::steps::check_heard;
 use crate::wire::client::Status;
 use crate::wire::peer::ReplicaState;
 
@@ -70,17 +71,31 @@ pub(in crate::coordinator) fn check_alone(
     write: &ConditionalWrite,
     votes: &ReadQuorum,
 ) -> Result<(), Refused> {
-    let is_edit = match &write.change {
-        ConditionalOp::Step { step, .. } => matches!(Step::decode(step), Some(Step::Apply { .. })),
-        change => !change.is_query(),
-    };
-    let is_checked = (is_edit || write.is_lock()) && !write.met_lock;
-    let Some(owners) = is_checked.then(|| Owners::of(cx, subject, votes)).flatten() else { return Ok(()) };
+    let owners = (write.change.is_edit() && !write.met_lock).then(|| Owners::of(cx, subject, votes)).flatten();
     // The read has not asked the owners of the other layout, which may lack their quorum.
-    if owners.is_cut_off() || is_edit && owners.may_vote() && cx.view.other_layout.is_none() {
-        // With this status, clients and forwarding nodes turn to the other owners.
-        let text = "this node reaches too few owners of the key, and they may be alive: retry, or ask another node";
-        return Err(refused(Status::NotReady, text));
+    match owners.is_some_and(|it| it.is_cut_off() || it.may_vote() && cx.view.other_layout.is_none()) {
+        true => Err(may_be_alive()),
+        false => Ok(()),
     }
-    Ok(())
+}
+
+/// Checks that a part may commit with the owners that have `answered` the lock of its key.
+pub(in crate::coordinator) fn check_lowered(
+    cx: &Context,
+    subject: &RequestKey,
+    votes: &ReadQuorum,
+    answered: u8,
+) -> Result<(), Refused> {
+    match Owners::of(cx, subject, votes) {
+        Some(owners) if answered < owners.quorum && owners.may_vote() => Err(may_be_alive()),
+        _ => check_heard(cx, subject, answered),
+    }
+}
+
+/// With this status, clients and forwarding nodes turn to the other owners.
+fn may_be_alive() -> Refused {
+    refused(
+        Status::NotReady,
+        "this node reaches too few owners of the key, and they may be alive: retry, or ask another node",
+    )
 }

@@ -9,7 +9,7 @@
 //! - `group`: runs the edits, and proposes their effect
 //! - `outcome`: writes a committed effect and replies, or goes on after an abort
 //! - `retries`: repeats a forwarded edit at another owner
-//! - `parts`, `part_keys`: the parts of transactions, which need no turn
+//! - `parts`, `part_keys`, `long_effects`: the parts of transactions, which need no turn
 //!
 //! Invariants:
 //! - A turn has one read, attempt or write at a time. So no attempt builds on an uncommitted one.
@@ -17,6 +17,7 @@
 //! - An edit gets an error without `maybe_applied` only while no attempt with it is open.
 
 mod group;
+mod long_effects;
 mod minority;
 mod outcome;
 mod part_keys;
@@ -24,9 +25,10 @@ mod parts;
 mod retries;
 mod routing;
 
-pub(super) use minority::{check_alone, is_cut_off};
+pub(super) use minority::{check_alone, check_lowered, is_cut_off};
 pub(super) use outcome::without_commit;
-pub(super) use routing::{Standing, knows_commit, part_copies};
+pub(super) use parts::is_resolve_id;
+pub(super) use routing::{Standing, knows_commit, part_quorum};
 
 use super::Coordinator;
 use super::admission::{not_loaded, on_begun};
@@ -242,7 +244,6 @@ impl Coordinator {
                 since: None,
                 known,
                 quorum_info: QuorumInfo::default(),
-                is_divergent: false,
                 is_leased: false,
             };
             self.run_group(cx, hash, &Basis { result, newest: None, is_confirmed: is_leased }, out);
@@ -352,7 +353,7 @@ impl Coordinator {
         }
         self.edits.turn(hash).is_stale = false;
         let (found, known) = (found.as_ref(), votes.highest());
-        let result = ReadResult { found, since: None, known, quorum_info, is_divergent: false, is_leased: false };
+        let result = ReadResult { found, since: None, known, quorum_info, is_leased: false };
         let is_confirmed = !quorum_info.sloppy && self.edits.turn(hash).is_read_for_first;
         let newest = Some(votes.newest().unwrap_or_default());
         self.run_group(cx, hash, &Basis { result, newest, is_confirmed }, out);

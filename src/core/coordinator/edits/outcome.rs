@@ -30,6 +30,16 @@ pub(in crate::coordinator) fn without_commit() -> Refused {
     refused(Status::Unavailable { need: 0, have: 0 }, "too few owners of the key can vote: retry")
 }
 
+/// The refusal of an attempt that the voters have no memory for.
+pub(super) fn lacks_memory(cx: &mut Context, subject: &RequestKey, objection: Objection) -> Refused {
+    match objection {
+        Objection::TooLarge => {
+            refused(Status::TooLarge, "key and value are too large for the memory limit of an owner")
+        }
+        _ => Refused(Status::OutOfMemory, cx.replica.out_of_memory(subject.slot, OWNERS_FULL)),
+    }
+}
+
 impl Coordinator {
     pub(super) fn on_outcome(&mut self, cx: &mut Context, hash: KeyHash, outcome: Outcome, out: &mut dyn ShardOutbox) {
         debug_assert_eq!(self.edits.turn(hash).phase, Phase::Voting);
@@ -177,10 +187,7 @@ impl Coordinator {
             Objection::OtherView => {
                 refused(Status::NotOwner, "the owners of the key have other layouts or clocks: retry")
             }
-            Objection::Full => Refused(Status::OutOfMemory, cx.replica.out_of_memory(subject.slot, OWNERS_FULL)),
-            Objection::TooLarge => {
-                refused(Status::TooLarge, "key and value are too large for the memory limit of an owner")
-            }
+            Objection::Full | Objection::TooLarge => lacks_memory(cx, &subject, objection),
         };
         self.refuse_edits(cx, (hash, running), &why, out);
     }

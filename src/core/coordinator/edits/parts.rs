@@ -5,20 +5,19 @@
 //!
 //! Invariant: a step gets `Conflict` only if no attempt of it is open or has committed.
 
-use super::group::{repeat_reply, worth};
-use super::routing::{Standing, reachable};
+use super::group::{check_room, repeat_reply, worth};
+use super::outcome::lacks_memory;
+use super::routing::{next_owner, part_quorum, reachable};
 use crate::commit::{Outcome, PartEvent, Proposal};
 use crate::context::gate::intents::WriteIntent;
 use crate::context::ledger::Account;
-use crate::context::voters::commit_quorum;
+use crate::context::voters::PROPOSER;
 use crate::context::{Context, Stored};
 use crate::coordinator::Coordinator;
 use crate::coordinator::admission::{on_begun, rules_in, validate};
 use crate::coordinator::reply::{answer_failure, deliver};
 use crate::coordinator::request::{Refused, RequestKey, Task, refused};
-use crate::coordinator::transactions::batch_log::BatchLog;
-use crate::coordinator::transactions::effects::replicable_entry;
-use crate::coordinator::transactions::steps::{empty_state, reply_with};
+use crate::coordinator::transactions::steps::{empty_state, replicable_entry, reply_with, upgrading};
 use crate::coordinator::write::NewWrite;
 use crate::id::{KeyHash, NamespaceId};
 use crate::intent::Classified;
@@ -26,25 +25,27 @@ use crate::limits::WRITE_TIMEOUT;
 use crate::origin::Origin;
 use crate::outbox::ShardOutbox;
 use crate::time::Mono;
-use crate::transaction::step::{PartRecord, PartRefusal, PartRequest, PartStep, Step};
+use crate::transaction::step::{KeyState, PartRecord, PartRefusal, PartRequest, PartStep, Step};
 use crate::value::{Entry, Version};
 use crate::wire::client::{Condition, Consistency, Op, QuorumInfo, Reply, ReplyBody, Request, Status};
-use crate::wire::commit::{Objection, ReplyRecord, RequestId, Role};
-use crate::wire::peer::{KeyRef, PeerMessage};
+use crate::wire::commit::{Objection, PartTerms, PrimaryPart, ReplyRecord, RequestId, Role};
+use crate::wire::peer::{KeyRef, PeerMessage, ReplicaState};
 
 /// The memory of a step that waits for its reply.
 const PART_BYTES: u64 = 512;
+/// The bits that the request ids of `ask_primary` have. No request in flight and no hint has both.
+const RESOLVE_IDS: u64 = 0b11 << 62;
 
 /// The event that answers a step.
 #[derive(Debug)]
 enum Awaited {
     /// The votes for the `Prepare` of this transaction.
     Votes(RequestId),
-    /// The votes for a `Resolve` with this record.
-    Record(PartRecord<'static>),
+    /// The votes for a `Resolve`.
+    Abort,
     /// The same as `Votes`, and then `Storage`.
-    Disks(RequestId),
-    /// A quorum has stored the effects, on disk if the namespace is durable.
+    VotesAndStorage(RequestId),
+    /// W nodes have stored the effects, on disk if the namespace is durable.
     Storage,
     /// The same for the effect of an edit, which has this encoded reply. The copies have this version.
     Copies(Box<[u8]>, Version),
@@ -61,13 +62,19 @@ pub(super) struct OpenPart {
 }
 
 /// Why a part is not proposed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
     /// This key has a lock or an intent that it may wait for.
     Busy(KeyHash),
+    /// This copy lacks a base or a chunk that another owner may have. Otherwise it is a conflict.
+    Behind,
+    /// This copy may not vote, but another owner may. Otherwise the part is declined.
+    Unready,
     Conflict,
+    /// The last writer of a key has got this later answer to `TIME`.
+    Earlier(u64),
     Declined,
     Fenced(RequestId),
+    Refused(Refused),
 }
 
 /// A request with the default quorums, for a write or a step that this shard sends itself.
@@ -79,7 +86,12 @@ fn own_request<'a>(cx: &Context, namespace: NamespaceId, key: &'a [u8], op: Op<'
 
 /// The request id with which a secondary part asks for its outcome.
 fn resolve_id(hash: KeyHash, intent: &WriteIntent) -> u64 {
-    BatchLog::replay_id(hash.0 ^ intent.attempt.hlc.0)
+    RESOLVE_IDS | hash.0 ^ intent.attempt.hlc.0
+}
+
+/// Whether a reply answers `ask_primary`.
+pub(in crate::coordinator) fn is_resolve_id(id: u64) -> bool {
+    id & RESOLVE_IDS == RESOLVE_IDS
 }
 
 fn refuse(origin: Origin, refusal: &PartRefusal<'_>, out: &mut dyn ShardOutbox) {
@@ -101,7 +113,6 @@ fn answer_from_record(cx: &Context, task: &Task, record: Option<PartRecord<'_>>,
             );
         }
         Some(PartRecord::Aborted) => PartRefusal::Declined,
-        Some(PartRecord::Unrecorded) => PartRefusal::Unrecorded,
         None => PartRefusal::Forgotten,
     };
     refuse(task.origin, &refusal, out);
@@ -109,9 +120,13 @@ fn answer_from_record(cx: &Context, task: &Task, record: Option<PartRecord<'_>>,
 
 fn answer_obstacle(cx: &mut Context, task: &Task, obstacle: Obstacle, out: &mut dyn ShardOutbox) {
     let refusal = match obstacle {
-        Obstacle::Declined => PartRefusal::Declined,
+        Obstacle::Refused(refused) => return on_begun(cx, task.origin, Err(refused), out),
+        Obstacle::Declined | Obstacle::Unready => PartRefusal::Declined,
         Obstacle::Fenced(id) => PartRefusal::Fenced(id),
-        Obstacle::Busy(_) | Obstacle::Conflict => PartRefusal::Conflict(empty_state(cx, task.subject.namespace)),
+        Obstacle::Busy(_) | Obstacle::Behind | Obstacle::Conflict | Obstacle::Earlier(_) => {
+            let script_time = if let Obstacle::Earlier(time) = obstacle { Some(time) } else { None };
+            PartRefusal::Conflict(KeyState { script_time, ..empty_state(cx, task.subject.namespace) })
+        }
     };
     refuse(task.origin, &refusal, out);
 }
@@ -132,19 +147,25 @@ impl Coordinator {
     ) -> Result<(), Refused> {
         // A step that has waited comes with the hash of the key at which it waited.
         let (id, subject) = (step.id(), &mut task.subject);
-        let hash = id.part_hash(cx.hasher.hash(subject.namespace, &subject.key));
+        let hash = id.part_hash(cx.hasher.hash(subject.namespace, &subject.key), step.is_secondary());
         (subject.hash, subject.partition, task.deadline) = (hash, hash.partition(cx.config.partitions), subject.limit);
         if let PartStep::Finish { commits, .. } = step {
-            self.finish_part(cx, task, commits, out);
+            if cx.intents.get(hash).is_some() || !self.pass_on(cx, &task, bytes, out) {
+                self.finish_part(cx, task, commits, out);
+            }
         } else if let Some(record) = self.edits.commit.reply_of(id) {
             answer_from_record(cx, &task, PartRecord::decode(record.reply), out);
         } else {
             match self.propose_part(cx, &task.subject, step, out) {
-                Ok(awaited) => self.open_part(cx, task, awaited),
+                Ok(awaited) => {
+                    self.open_part(cx, task, awaited);
+                    self.with_commit(cx, out, |_, _, _| {});
+                }
                 Err(Obstacle::Busy(key))
                     if let deadline_ms = cx.millis_until(task.deadline)
                         && let request = task.subject.request(Op::Transact { step: bytes })
                         && cx.wait_as_part(key, task.origin, &Request { deadline_ms, ..request }) => {}
+                Err(Obstacle::Behind | Obstacle::Unready) if self.pass_on(cx, &task, bytes, out) => {}
                 Err(_) if matches!(step, PartStep::Resolve { .. }) => return Err(undecided()),
                 Err(obstacle) => answer_obstacle(cx, &task, obstacle, out),
             }
@@ -152,7 +173,15 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Begins the attempt of a `Prepare` or a `Resolve`.
+    /// Forwards an encoded step to the next owner. Returns `false` if there is none, or the step has made its hops.
+    #[cold]
+    fn pass_on(&mut self, cx: &mut Context, task: &Task, step: &[u8], out: &mut dyn ShardOutbox) -> bool {
+        let next = next_owner(cx, &task.subject).filter(|_| task.origin.may_be_forwarded());
+        let next = next.map(|member| cx.view.members[usize::from(member)].node);
+        next.inspect(|_| self.restart(cx, task, Op::Transact { step }, next, out)).is_some()
+    }
+
+    /// Begins the attempt of a step.
     fn propose_part(
         &mut self,
         cx: &mut Context,
@@ -160,39 +189,59 @@ impl Coordinator {
         step: PartStep<'_>,
         out: &mut dyn ShardOutbox,
     ) -> Result<Awaited, Obstacle> {
-        let RequestKey { namespace, hash, .. } = *subject;
+        let RequestKey { namespace, hash, copies, .. } = *subject;
         if cx.intents.covering(hash).is_some() {
             return Err(Obstacle::Busy(hash));
         }
-        if self.standing(cx, subject) != Standing::Connected || self.edits.parts.get(hash).is_some() {
+        let rules = *cx.replica.rules(namespace).expect("a request has a known namespace");
+        let (quorum, is_lowered) = match step {
+            PartStep::Prepare(PartRequest { lowered: 0, .. }) | PartStep::Stage(PartRequest { lowered: 0, .. }) => {
+                (part_quorum(&rules, rules.n), false)
+            }
+            PartStep::Prepare(request) | PartStep::Stage(request) => (request.lowered, true),
+            // It must meet each quorum of the primary part.
+            PartStep::Resolve { lowered: 0, .. } => (rules.n / 2 + 1, false),
+            PartStep::Resolve { lowered, .. } => ((rules.n + 1).saturating_sub(lowered).max(rules.n / 2 + 1), false),
+            PartStep::Finish { .. } => unreachable!("it proposes nothing"),
+        };
+        let is_ready = is_lowered || cx.state_under(&rules, subject.partition) == ReplicaState::Ready;
+        let voters = cx.voters_with(&rules, subject.partition, quorum);
+        let voters = voters.filter(|_| is_ready && !(cx.view.time_is_guess && copies > 1)).ok_or(Obstacle::Unready)?;
+        let fences = if let PartStep::Prepare(request) = step { Some(request.fences()) } else { None };
+        if fences.into_iter().flatten().map(|fence| fence.id).chain([step.id()]).any(|id| cx.abstains(&voters, id)) {
+            return Err(Obstacle::Unready);
+        }
+        let asked = reachable(cx, &voters);
+        if !cx.has_commit {
+            return Err(Obstacle::Refused(upgrading()));
+        }
+        if !voters.is_quorum(PROPOSER | asked) || self.edits.parts.get(hash).is_some() {
             return Err(Obstacle::Declined);
         }
-        let rules = *cx.replica.rules(namespace).expect("a request has a known namespace");
-        let voters = cx.voters(&rules, subject.partition).expect("a proposer is an owner");
-        let mut records = Vec::with_capacity(32);
+        let (mut records, mut terms) = (Vec::with_capacity(32), PartTerms::default());
         let (role, keys, awaited) = match step {
-            PartStep::Prepare(request @ PartRequest { id, role, .. }) => {
+            PartStep::Prepare(request) | PartStep::Stage(request) => {
                 if let Some(fence) = request.fences().find(|fence| self.edits.commit.reply_of(fence.id).is_some()) {
                     return Err(Obstacle::Fenced(fence.id));
                 }
+                let PartRequest { id, role, holder, times, .. } = request;
                 let keys = super::part_keys::evaluate(cx, &rules, subject, (&request, voters.acks()))?;
-                ReplyRecord { id, reply: &PartRecord::Committed(&[]).encode() }.append_to(&mut records);
+                if matches!(step, PartStep::Prepare(_)) {
+                    ReplyRecord { id, reply: &PartRecord::Committed(&[]).encode() }.append_to(&mut records);
+                }
                 request.fences().for_each(|it| ReplyRecord { id: it.id, reply: it.record }.append_to(&mut records));
-                let waits_for_disks = role == Role::Primary && rules.ack.is_durable();
-                (role, keys, if waits_for_disks { Awaited::Disks(id) } else { Awaited::Votes(id) })
+                let (holder, script_time) = (holder.map(|(holder, _)| holder), times.map_or(0, |times| times.last));
+                terms = PartTerms { holder, script_time, is_lowered };
+                let waits = role == Role::Primary && (rules.ack.is_durable() || is_lowered);
+                (role, keys, if waits { Awaited::VotesAndStorage(id) } else { Awaited::Votes(id) })
             }
-            PartStep::Resolve { id, aborts } => {
-                let record = if aborts { PartRecord::Aborted } else { PartRecord::Unrecorded };
-                ReplyRecord { id, reply: &record.encode() }.append_to(&mut records);
-                (Role::Primary, Default::default(), Awaited::Record(record))
+            PartStep::Resolve { id, .. } | PartStep::Finish { id, .. } => {
+                ReplyRecord { id, reply: &PartRecord::Aborted.encode() }.append_to(&mut records);
+                (Role::Primary, Default::default(), Awaited::Abort)
             }
-            PartStep::Finish { .. } => unreachable!("it proposes nothing"),
         };
-        let (asked, quorum) = (reachable(cx, &voters), commit_quorum(&rules));
-        let proposal = Proposal { namespace, hash, role, quorum, voters, asked, keys, records };
-        if !cx.make_room_for(proposal.bytes() + PART_BYTES) {
-            return Err(Obstacle::Declined);
-        }
+        let proposal = Proposal { namespace, hash, role, quorum, terms, voters, asked, keys, records };
+        check_room(cx, &rules, &proposal, PART_BYTES).map_err(Obstacle::Refused)?;
         let effects = proposal.keys.iter().filter(|it| it.key.effect.is_some()).count();
         cx.stats.puts += effects.saturating_sub(1) as u64;
         self.edits.commit.propose(cx, proposal, out);
@@ -241,12 +290,14 @@ impl Coordinator {
 
     fn on_part_ended(&mut self, cx: &mut Context, hash: KeyHash, outcome: Outcome, out: &mut dyn ShardOutbox) {
         if let Outcome::Committed { intent, acks, .. } = outcome {
-            self.edits.commit.deliver(cx, hash, intent.expect("a part has an intent"), out);
-            if let Some(part) = self.edits.parts.get_mut(hash).filter(|it| matches!(it.awaited, Awaited::Disks(_))) {
+            // A chunk has no intent.
+            let is_stored = intent.map(|intent| self.edits.commit.deliver(cx, hash, intent, out)).is_some();
+            let waits = |part: &&mut OpenPart| is_stored && matches!(part.awaited, Awaited::VotesAndStorage(_));
+            if let Some(part) = self.edits.parts.get_mut(hash).filter(waits) {
                 part.awaited = Awaited::Storage;
             } else if let Some(OpenPart { task, awaited, .. }) = self.take_part(cx, hash) {
                 match awaited {
-                    Awaited::Record(record) => answer_from_record(cx, &task, Some(record), out),
+                    Awaited::Abort => answer_from_record(cx, &task, Some(PartRecord::Aborted), out),
                     _ => accept(cx, &task, acks, out),
                 }
             }
@@ -256,14 +307,18 @@ impl Coordinator {
         match outcome {
             Outcome::Repeated(ref record) if let Some(ReplyRecord { id, reply }) = ReplyRecord::all(record).next() => {
                 match awaited {
-                    Awaited::Votes(own) | Awaited::Disks(own) if !own.is_same(&id) => {
+                    Awaited::Votes(own) | Awaited::VotesAndStorage(own) if !own.is_same(&id) => {
                         answer_obstacle(cx, &task, Obstacle::Fenced(id), out);
                     }
                     _ => answer_from_record(cx, &task, PartRecord::decode(reply), out),
                 }
             }
-            _ if matches!(awaited, Awaited::Record(_)) => on_begun(cx, task.origin, Err(undecided()), out),
+            _ if matches!(awaited, Awaited::Abort) => on_begun(cx, task.origin, Err(undecided()), out),
             Outcome::Aborted(Objection::Conflict) => answer_obstacle(cx, &task, Obstacle::Conflict, out),
+            Outcome::Aborted(objection @ (Objection::Full | Objection::TooLarge)) => {
+                let refused = lacks_memory(cx, &task.subject, objection);
+                on_begun(cx, task.origin, Err(refused), out);
+            }
             Outcome::Aborted(_) | Outcome::Repeated(_) => answer_obstacle(cx, &task, Obstacle::Declined, out),
             Outcome::Unknown | Outcome::Committed { .. } => {
                 answer_failure(cx, task.origin, Status::Unknown, None, true, out)
@@ -300,7 +355,7 @@ impl Coordinator {
         out: &mut dyn ShardOutbox,
     ) {
         let (origin, subject) = (task.origin, task.subject.clone());
-        let hash = subject.options.id.expect("a repeated edit has an id").part_hash(subject.hash);
+        let hash = subject.options.id.expect("a repeated edit has an id").part_hash(subject.hash, false);
         let Some(held) = replicable_entry(cx, &subject) else {
             // The entry has expired or was evicted since.
             return repeat_reply(cx, origin, &reply, Some((worth(cx, &subject, 1), Version::ZERO)), out);
@@ -365,7 +420,7 @@ impl Coordinator {
         }
     }
 
-    /// An owner of a primary part has answered `ask_primary`, unless the reply is for a batch log.
+    /// An owner of a primary part has answered `ask_primary`.
     pub(in crate::coordinator) fn on_resolved(
         &mut self,
         cx: &mut Context,
@@ -380,7 +435,8 @@ impl Coordinator {
             _ => return,
         };
         let asker = cx.intents.iter().find(|(hash, intent)| resolve_id(*hash, intent) == reply.id);
-        if let Some(hash) = asker.map(|(hash, _)| hash) {
+        if let Some((hash, effects)) = asker.map(|(hash, intent)| (hash, intent.effects().count())) {
+            cx.stats.effects_replayed += if commits == Some(true) { effects as u64 } else { 0 };
             self.with_commit(cx, out, |commit, cx, out| commit.end_secondary(cx, hash, commits, out));
         }
     }
@@ -400,14 +456,17 @@ impl Coordinator {
 /// the next. Its shard for that part may be another one, so the step travels as a message.
 fn ask_primary(cx: &mut Context, part: KeyHash, out: &mut dyn ShardOutbox) {
     let Some(intent) = cx.intents.get(part) else { return };
-    let (Role::Secondary(namespace, key), Some(id)) = (&intent.role, intent.transaction()) else { return };
+    let (Role::Secondary(PrimaryPart { namespace, key, lowered, .. }), Some(id)) = (&intent.role, intent.transaction())
+    else {
+        return;
+    };
     let hash = cx.hasher.hash(*namespace, key);
     let (partition, me) = (hash.partition(cx.config.partitions), cx.routes.me());
     let mut owners = cx.view.owners(partition, cx.replica.copies(*namespace)).0.to_vec();
     owners.retain(|owner| cx.view.members[usize::from(*owner)].up);
     owners.sort_by_key(|owner| (Some(*owner) != me, !cx.reachable(*owner)));
     let Some(to) = owners.get(usize::from(intent.rounds.saturating_sub(1)) % owners.len().max(1)) else { return };
-    let step = Step::Part(PartStep::Resolve { id, aborts: true }).encode();
+    let step = Step::Part(PartStep::Resolve { id, lowered: *lowered }).encode();
     let request = own_request(cx, *namespace, key, Op::Transact { step: &step });
     out.send(
         cx.shard_of(*to, partition),

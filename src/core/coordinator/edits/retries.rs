@@ -42,10 +42,9 @@ impl Coordinator {
         if !subject.commits || !origin.is_local() || request.op.payload_bytes() >= BULK_BYTES_MIN {
             return None;
         }
-        let id = *subject
-            .options
-            .id
-            .get_or_insert_with(|| self.edits.numbers.begin(cx.now.mono.millis(), subject.limit.millis() + 1));
+        let id = *subject.options.id.get_or_insert_with(|| {
+            self.edits.numbers.begin((cx.now.mono.millis(), cx.wall()), subject.limit.millis() + 1)
+        });
         let (options, mut frame) = (
             RequestOptions { id: Some(id), ..request.options },
             BytesMut::with_capacity(128 + request.op.payload_bytes()),

@@ -13,6 +13,7 @@ use crate::owners::is_passed_over;
 use crate::replica::NamespaceRules;
 use crate::time::Mono;
 use crate::transaction::step::Step;
+use crate::wire::commit::RequestId;
 use crate::wire::peer::ReplicaState;
 use std::time::Duration;
 
@@ -71,12 +72,25 @@ pub(super) fn is_exact(cx: &Context, rules: &NamespaceRules, subject: &RequestKe
         && subject.read_asked.min(subject.copies) <= commit_quorum(rules)
 }
 
-/// See `Rules::part_copies`. In a layout change, the keys of a part would have to share their owners in both layouts.
-pub(in crate::coordinator) fn part_copies(cx: &Context, rules: &NamespaceRules) -> u8 {
-    let ring = cx.view.ring.as_deref().filter(|_| cx.view.other_layout.is_none());
-    let copies = ring.map_or(0, |ring| rules.n.min(u8::try_from(ring.width()).unwrap_or(u8::MAX)));
-    let overlaps = rules.r.min(copies) + rules.w.min(copies) > copies;
-    if cx.has_commit && copies > 1 && overlaps && !rules.is_linked && !rules.has_merge_rules { copies } else { 0 }
+/// The yes votes that a part needs among so many owners. Where an owner decides edits alone, it must be one of them.
+pub(in crate::coordinator) fn part_quorum(rules: &NamespaceRules, copies: u8) -> u8 {
+    let has_exact_edits = rules.r.min(copies) + rules.w.min(copies) > copies && !rules.is_linked;
+    if has_exact_edits { commit_quorum(rules).min(copies) } else { copies }
+}
+
+/// The next reachable owner after this node, in a circle.
+pub(super) fn next_owner(cx: &Context, subject: &RequestKey) -> Option<u16> {
+    let owners = cx.view.owners(subject.partition, subject.copies).0;
+    let at = owners.iter().position(|owner| Some(*owner) == cx.routes.me())?;
+    owners[at + 1..].iter().chain(&owners[..at]).copied().find(|owner| cx.reachable(*owner))
+}
+
+/// Whether this copy may propose an edit.
+fn is_ready(cx: &Context, subject: &RequestKey) -> bool {
+    let voters = || cx.voters(cx.replica.rules(subject.namespace)?, subject.partition);
+    let abstains = |id: RequestId| cx.may_have_lost_votes(id.began) && voters().is_some_and(|it| cx.abstains(&it, id));
+    cx.state_of(subject.namespace, subject.partition) == ReplicaState::Ready
+        && !subject.options.id.is_some_and(abstains)
 }
 
 impl Coordinator {
@@ -99,8 +113,7 @@ impl Coordinator {
     /// Whether this node can propose an edit of a key.
     pub(in crate::coordinator) fn standing(&self, cx: &Context, subject: &RequestKey) -> Standing {
         let rules = cx.replica.live_rules(subject.namespace).filter(|rules| is_exact(cx, rules, subject));
-        let is_ready = cx.state_of(subject.namespace, subject.partition) == ReplicaState::Ready;
-        let voters = rules.filter(|_| is_ready && self.is_fit(cx) && !cx.view.time_is_guess);
+        let voters = rules.filter(|_| is_ready(cx, subject) && self.is_fit(cx) && !cx.view.time_is_guess);
         let voters = voters.and_then(|rules| cx.voters(rules, subject.partition));
         let Some(voters) = voters.filter(|voters| voters.acks() > 1) else { return Standing::Unable };
         if voters.is_quorum(PROPOSER | reachable(cx, &voters)) {
@@ -110,28 +123,20 @@ impl Coordinator {
     }
 
     /// The member that proposes an edit, if that need not be the first live owner.
-    pub(in crate::coordinator) fn proposer(
-        &self,
-        cx: &Context,
-        origin: Origin,
-        subject: &RequestKey,
-        intent: &Intent<'_>,
-    ) -> Option<u16> {
+    pub(in crate::coordinator) fn proposer(&self, cx: &Context, origin: Origin, subject: &RequestKey) -> Option<u16> {
         let ((owners, others), me) = (cx.view.owners(subject.partition, subject.copies), cx.routes.me()?);
-        let Some(at) = owners.iter().position(|owner| *owner == me) else {
+        if !owners.contains(&me) {
             // Its sender may read the other layout.
             let passes_on = others.contains(&me) && origin.may_be_forwarded();
             return self.first_live(cx, owners, Some(me), self.is_fit(cx)).filter(|_| passes_on);
-        };
-        if cx.state_of(subject.namespace, subject.partition) != ReplicaState::Ready {
-            // The request visits the owners in a circle, until one is ready.
-            let next = owners[at + 1..].iter().chain(&owners[..at]).copied().find(|owner| cx.reachable(*owner));
-            return self.is_fit(cx).then(|| next.filter(|_| origin.may_be_forwarded()).unwrap_or(me));
         }
-        // The first live owner remembers the times of scripts.
-        let is_own = origin.is_local() && !matches!(intent, Intent::Step(..));
+        if !is_ready(cx, subject) {
+            // The request visits the owners in a circle, until one is ready.
+            let next = next_owner(cx, subject).filter(|_| origin.may_be_forwarded());
+            return self.is_fit(cx).then_some(next.unwrap_or(me));
+        }
         let is_able = self.is_fit(cx) && !is_passed_over(&cx.view, me);
-        (is_own && is_able && !self.edits.contention.has(subject.hash, cx.now.mono)).then_some(me)
+        (origin.is_local() && is_able && !self.edits.contention.has(subject.hash, cx.now.mono)).then_some(me)
     }
 
     /// Whether another owner should propose the edits of this node's clients on a contended key.

@@ -142,7 +142,7 @@ impl Coordinator {
     ) -> Result<bool, Refused> {
         let (request, now) = (classified.request, cx.now.mono);
         let (bytes, is_metered) = (request.op.payload_bytes(), request.op.payload_bytes() >= METERED_BYTES_MIN);
-        // The step of a transaction must not wait, because its locks would end.
+        // The step of a transaction must not wait, because its other parts hold their keys.
         let is_write = matches!(classified.intent, Intent::Write { .. } | Intent::Replace(..) | Intent::Mutate { .. });
         // Only a client with a link of its own relies on the order of its concurrent writes.
         let is_ordered = is_metered || matches!(origin, Origin::Caller(_)) && !request.options.embedded;

@@ -1,5 +1,5 @@
-//! Holds a reply that shows a write without making one: a failed condition, an edit that changes nothing, a
-//! transaction's validation, or its superseded effect.
+//! Holds a reply that shows a write without making one: a failed condition, an edit that changes nothing, or a
+//! transaction's validation.
 //!
 //! Its caller takes that write for done, and may read the key at a holder next. So while the write may be in flight,
 //! the reply waits until each holder has that version, or no entry.

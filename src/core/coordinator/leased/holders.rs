@@ -1,4 +1,4 @@
-//! The grantor's side of leased reads: writes, locks and decisions wait for the votes of holders.
+//! The grantor's side of leased reads: writes and decisions wait for the votes of holders.
 //!
 //! A request that waits keeps its timers. It goes on with the holder's vote, or when the promise has ended. A holder
 //! that is silent at the request's soft timeout loses its lease.
@@ -81,10 +81,10 @@ impl Write {
     }
 }
 
-/// A lock needs all holders. Any other decision needs the first owner, which edits without a read while it has a lease.
-fn vote_on_decision(conditional: &ConditionalWrite, votes: &ReadQuorum, member: u16) -> HolderVote {
+/// A decision needs the first owner, which edits without a read while it has a lease.
+fn vote_on_decision(votes: &ReadQuorum, member: u16) -> HolderVote {
     match votes.targets.position(member).map(|at| (at, votes.targets.answer(at))) {
-        Some((1.., _)) if !conditional.is_lock() => HolderVote::Given,
+        Some((1.., _)) => HolderVote::Given,
         Some((_, ReadResponse::Holds(..) | ReadResponse::Cold(..) | ReadResponse::Absent(..))) => HolderVote::Given,
         Some((_, ReadResponse::Unasked | ReadResponse::Pending)) => HolderVote::Pending,
         Some((_, ReadResponse::Lost | ReadResponse::Unreached)) | None => HolderVote::Missing,
@@ -103,17 +103,18 @@ pub(in crate::coordinator) fn delays_decision(
     if promises.is_idle()
         || conditional.change.is_query()
         || conditional.is_refresh()
+        || conditional.is_lock()
         || conditional.met_lock
         || conditional.left_to.is_some()
     {
         return false;
     }
     let owners = if has_leased_reads { votes.targets.owning_members() } else { &[] };
-    promises.must_wait(now, owners, |member| vote_on_decision(conditional, votes, member))
+    promises.must_wait(now, owners, |member| vote_on_decision(votes, member))
 }
 
 impl Read {
-    /// Whether the decision after this read must wait for a holder. It asks the holders that are unasked.
+    /// Whether the decision after this read must wait for a holder. It asks that holder if necessary.
     #[inline]
     pub(in crate::coordinator) fn waits_for_holders(
         &mut self,
@@ -126,38 +127,31 @@ impl Read {
         let waits = delays_decision((&mut cx.promises, cx.now.mono), has_leased_reads, conditional, &self.votes);
         if waits {
             self.votes.has_awaited_holders = true;
-            self.ask_holders(cx, id, out);
+            self.ask_holder(cx, id, out);
         }
         waits
     }
 
-    /// Asks the holders that the decision needs. Returns their number.
-    pub(in crate::coordinator) fn ask_holders(
+    /// Asks the first owner, if the decision needs its vote. Returns whether it did.
+    pub(in crate::coordinator) fn ask_holder(
         &mut self,
         cx: &mut Context,
         id: OperationId,
         out: &mut dyn ShardOutbox,
-    ) -> usize {
-        let needed =
-            if self.conditional.as_ref().is_some_and(|it| it.is_lock()) { self.votes.targets.owners() } else { 1 };
-        let mut asked = 0;
-        for at in 0..needed {
-            let (targets, now) = (&mut self.votes.targets, cx.now.mono);
-            if targets.answer(at) == ReadResponse::Unasked && cx.promises.is_holder(now, targets.member(at), at) {
-                targets.set(at, ReadResponse::Pending);
-                self.send(cx, id, at, false, out);
-                asked += 1;
-            }
+    ) -> bool {
+        let (targets, now) = (&mut self.votes.targets, cx.now.mono);
+        let asks = targets.answer(0) == ReadResponse::Unasked && cx.promises.is_holder(now, targets.member(0), 0);
+        if asks {
+            targets.set(0, ReadResponse::Pending);
+            self.send(cx, id, 0, false, out);
         }
-        asked
+        asks
     }
 
     /// Whether the first owner may have edited the key while this read waited for the end of its lease.
     pub(in crate::coordinator) fn has_outwaited_decider(&self) -> bool {
-        let is_unheard = |it: &ConditionalWrite| {
-            !it.is_lock() && vote_on_decision(it, &self.votes, self.votes.targets.member(0)) != HolderVote::Given
-        };
-        self.votes.has_awaited_holders && self.conditional.as_ref().is_some_and(is_unheard)
+        let votes = &self.votes;
+        votes.has_awaited_holders && vote_on_decision(votes, votes.targets.member(0)) != HolderVote::Given
     }
 }
 
@@ -166,8 +160,8 @@ impl Coordinator {
     pub(in crate::coordinator) fn revoke_silent_holders(&mut self, cx: &mut Context, id: OperationId) {
         match self.requests.widened(id) {
             Some(Operation::Write(write)) if write.task.origin != Origin::Nobody => write.revoke_lacking(cx),
-            Some(Operation::Read(Read { task, votes, conditional: Some(it), .. })) if votes.has_awaited_holders => {
-                revoke_lacking(cx, &task.subject, |member| vote_on_decision(it, votes, member));
+            Some(Operation::Read(Read { task, votes, conditional: Some(_), .. })) if votes.has_awaited_holders => {
+                revoke_lacking(cx, &task.subject, |member| vote_on_decision(votes, member));
             }
             Some(Operation::HeldReply(held)) => held.revoke_lacking(cx),
             _ => {}

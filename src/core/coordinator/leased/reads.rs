@@ -12,7 +12,7 @@ use crate::coordinator::conditional::ReadResult;
 use crate::coordinator::in_flight::Operation;
 use crate::coordinator::large::answer_large;
 use crate::coordinator::read_quorum::{ReadQuorum, ReadResponse};
-use crate::coordinator::reply::{CowEntry, count_lookup, deliver_found, deliver_read};
+use crate::coordinator::reply::{CowEntry, count_get, count_lookup, deliver_found, deliver_read};
 use crate::coordinator::request::{ConditionalWrite, Refused, RequestKey, Task};
 use crate::intent::{Classified, Intent};
 use crate::origin::Origin;
@@ -83,7 +83,7 @@ impl Coordinator {
     fn leased(&self, cx: &Context, &Classified { request, hash, .. }: &Classified<'_>) -> Option<Leased> {
         let cover = cx.leases.cover(hash.partition(cx.config.partitions), cx.now.mono, || cx.now.wall)?;
         let (rules, spec, epoch) = self.own_quorum_spec(cx, request.namespace, hash, request.consistency)?;
-        let is_free = !cx.is_locked(hash) && !cx.waits_for_load(hash);
+        let is_free = !cx.intents.blocks(hash) && !cx.waits_for_load(hash);
         let mark = cover.mark.filter(|_| may_use_lease(rules, request.consistency) && is_free)?;
         let quorum_info = QuorumInfo { acks: spec.read, epoch, degraded: spec.degraded, ..QuorumInfo::default() };
         Some(Leased { slot: rules.slot, mark, scope: cover.scope, quorum_info })
@@ -110,7 +110,7 @@ impl Coordinator {
             answer_large(cx, origin, (leased.slot, &key), classified.request.options, leased.quorum_info, out);
         } else {
             deliver_read(origin, Some(&entry), wall, leased.quorum_info, out);
-            count_lookup(cx, key.hash, ReadKind::Get, true);
+            count_get(cx, (key.hash, classified.request.options), ReadKind::Get, true);
         }
         leased.count(cx, classified, is_popular);
         cx.stats.gets += 1;
@@ -139,7 +139,7 @@ impl Coordinator {
         let subject = RequestKey { condition_read_ms: conditional.has_condition().then_some(0), ..task.subject };
         let base = base.as_entry();
         let (found, known) = (Some(&base), base.version);
-        let result = ReadResult { found, since: None, known, quorum_info, is_divergent: false, is_leased: true };
+        let result = ReadResult { found, since: None, known, quorum_info, is_leased: true };
         self.conditional_write(cx, Task { subject, ..task }, &conditional, result, out);
         Ok(())
     }

@@ -162,7 +162,7 @@ impl Coordinator {
         key: &[u8],
         prefetched: Prefetched<'_>,
     ) -> Option<(Entry<'a>, bool)> {
-        if !votes_on(cx, read, hash) || cx.is_locked(hash) || cx.waits_for_load(hash) {
+        if !votes_on(cx, read, hash) || cx.intents.blocks(hash) || cx.waits_for_load(hash) {
             return None;
         }
         let (mut mark, mut scope) = (None, None);
@@ -210,7 +210,7 @@ impl Coordinator {
         cx.peers.earn_hedges(hits);
     }
 
-    /// As `hit`, for a request that has exclusive access to the shard.
+    /// As `hit`, for a request that has exclusive access to the shard. The caller counts the hit.
     pub(in crate::coordinator) fn hit_alone<'a>(
         &self,
         cx: &'a mut Context,
@@ -226,7 +226,6 @@ impl Coordinator {
             return None;
         }
         cx.stats.gets += 1;
-        cx.stats.hits += 1;
         cx.peers.earn_hedges(1);
         Some((entry, quorum_info))
     }

@@ -52,9 +52,11 @@ impl Coordinator {
                 true
             }
             // A hit needs no second lookup: a cold value is no hit.
-            Intent::Read if request.deadline_ms > 0 && !cx.waits_for_load(hash) && !cx.is_locked(hash) => {
+            Intent::Read if request.deadline_ms > 0 && !cx.waits_for_load(hash) && !cx.intents.blocks(hash) => {
                 let hit = self.hit_alone(cx, request.namespace, hash, request.key, request.consistency);
-                hit.map(|(entry, quorum_info)| deliver_entry(origin, &entry, quorum_info, out)).is_some()
+                let is_hit = hit.map(|(entry, quorum_info)| deliver_entry(origin, &entry, quorum_info, out)).is_some();
+                cx.stats.hits += u64::from(is_hit && request.options.purpose.is_counted());
+                is_hit
             }
             Intent::Write { .. } | Intent::Mutate { .. } | Intent::Query(_)
                 if cx.routes.has_sole_copies() && is_free(cx) =>

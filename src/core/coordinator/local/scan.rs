@@ -41,7 +41,7 @@ fn inline_values<'a>(
         if !live
             || stored.len() > left.min(INLINE_VALUE_MAX)
             || entry.is_large()
-            || cx.is_locked(hash)
+            || cx.intents.blocks(hash)
             || cx.hints.find_newer(&KeyRef { namespace, hash, key }, version).is_some()
         {
             return None;

@@ -14,7 +14,7 @@ use crate::coordinator::admission::rules_of;
 use crate::coordinator::direct_read::Vote;
 use crate::coordinator::large::answer_large;
 use crate::coordinator::read_quorum::{ReadQuorum, ReadResponse};
-use crate::coordinator::reply::{count_lookup, deliver, deliver_read};
+use crate::coordinator::reply::{count_get, count_lookup, deliver, deliver_read};
 use crate::coordinator::request::QuorumSpec;
 use crate::id::KeyHash;
 use crate::intent::{Classified, Intent};
@@ -81,7 +81,7 @@ impl Coordinator {
             cx.replica.sample_read(hash, ReadKind::Internal, hit);
         } else {
             cx.stats.gets += 1;
-            count_lookup(cx, hash, ReadKind::Vote, hit);
+            count_get(cx, (hash, request.options), ReadKind::Vote, hit);
         }
     }
 

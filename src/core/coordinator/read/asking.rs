@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::coordinator::read_quorum::{ReadResponse, Verdict};
 use crate::coordinator::request::RequestKey;
 use crate::limits::{BULK_BYTES_MIN, READ_TIMEOUT};
-use crate::origin::{OperationId, Origin};
+use crate::origin::OperationId;
 use crate::outbox::ShardOutbox;
 use crate::owners::is_up;
 use crate::storage::Lookup;
@@ -118,15 +118,7 @@ impl Read {
         out: &mut dyn ShardOutbox,
     ) -> bool {
         let (targets, turn) = (&mut self.votes.targets, cx.peers.next_turn());
-        let locks = self.conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
-        let forwarder = match self.task.origin {
-            Origin::Peer { shard, .. } if locks => cx.member_of(shard.node).and_then(|member| targets.position(member)),
-            _ => None,
-        };
-        let first = if let Some(at) = forwarder.filter(|at| targets.is_owner(*at)) {
-            // With a locked copy, the sender's node writes the effect without a hop.
-            at
-        } else if self.task.subject.options.embedded {
+        let first = if self.task.subject.options.embedded {
             // The reads of a turn ask the same member, so that they share a packet.
             let preferred = cx.now.mono.millis() / SAME_PEER_MS % cx.view.members.len().max(1) as u64;
             let distance = |at: &usize| u64::from(targets.member(*at)).wrapping_sub(preferred);
@@ -180,10 +172,7 @@ impl Read {
         let decides = conditional.is_some_and(|conditional| conditional.careful);
         cx.peers.on_ask(member, cx.now.mono);
         let message = match conditional.and_then(|conditional| conditional.change.lock()) {
-            Some((holder, lease)) => {
-                let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
-                PeerMessage::Lock { id: id.0, header, key, full, decides, holder, lease_ms }
-            }
+            Some(lock) => PeerMessage::Lock { id: id.0, header, key, full, holder: lock.id, lease_ms: lock.lease_ms },
             None => {
                 let is_for_write = conditional.is_some_and(|conditional| !conditional.change.is_query());
                 PeerMessage::Read { id: id.0, header, key, full, decides, is_for_write }

@@ -16,7 +16,7 @@ mod responses;
 pub(crate) use responses::ReadVote;
 
 use super::admission::{on_begun, refuse_not_loaded};
-use super::conditional::{ReadResult, is_overtaken, reject_locked, written_since};
+use super::conditional::{ReadResult, reject_locked, written_since};
 use super::edits::check_alone;
 use super::flow::reserve_windows;
 use super::in_flight::Operation;
@@ -24,7 +24,7 @@ use super::large::{answer_large, catch_up, holder_ahead, is_being_joined};
 use super::leased::holders::delays_decision;
 use super::local::votes::count_carried;
 use super::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
-use super::reply::{CowEntry, answer_failure, answer_read, count_lookup, deliver, deliver_read, locked_reply};
+use super::reply::{CowEntry, answer_failure, answer_read, count_get, deliver, deliver_read, locked_reply};
 use super::request::{ConditionalWrite, Refused, RequestKey, Task};
 use super::{Coordinator, timeouts};
 use crate::context::incomplete::Loss;
@@ -108,10 +108,9 @@ impl Coordinator {
         let mut votes = ReadQuorum::new(owners, need, subject.strict);
         votes.set_write_quorum(subject.write);
         votes.has_carried_vote = vote.is_some();
-        let locks = conditional.as_ref().is_some_and(|conditional| conditional.change.lock().is_some());
-        // A lock covers the owners of both active layouts, which only a careful read asks.
-        let careful = conditional.as_ref().is_some_and(|it| !it.is_refresh()) && self.must_be_careful(cx, route)
-            || locks && cx.view.other_layout.is_some();
+        let locks = conditional.as_ref().is_some_and(ConditionalWrite::is_lock);
+        let careful =
+            conditional.as_ref().is_some_and(|it| !it.is_refresh()) && !locks && self.must_be_careful(cx, route);
         conditional.iter_mut().for_each(|conditional| conditional.careful = careful);
         let state = if owners.contains(me) {
             cx.state_of(subject.namespace, subject.partition)
@@ -140,7 +139,7 @@ impl Coordinator {
             count_carried(&mut votes, vote, ring.name(), *me, held);
         }
         // Without a local copy a mutation would start from an empty value, so it asks all other owners.
-        let begins = full && conditional.as_ref().is_some_and(|conditional| conditional.change.mutates());
+        let asks_all = locks || full && conditional.as_ref().is_some_and(|conditional| conditional.change.mutates());
         let promises = (&mut cx.promises, cx.now.mono);
         let needs_holders =
             conditional.as_ref().is_some_and(|it| delays_decision(promises, route.rules.has_leased_reads, it, &votes));
@@ -149,41 +148,31 @@ impl Coordinator {
             && !is_cold
             && !careful
             && !needs_holders
-            && (!begins || owners.len() == 1)
+            && (!asks_all || owners.len() == 1 && !locks)
             && let Verdict::Decided(outcome) = votes.verdict()
             && !outcome.sloppy
         {
             let quorum_info = quorum_info_of(&outcome, subject, cx.routes.epoch());
-            if let Some(conditional) = &mut conditional {
-                conditional.is_provisional = locks && vote.is_some();
+            if let Some(conditional) = &conditional {
                 let found = in_memory.as_ref().map(CowEntry::copy_of);
-                let found = found.as_ref().map(CowEntry::as_entry);
-                let (known, is_divergent) = (votes.highest(), outcome.divergent);
-                let result = ReadResult {
-                    found: found.as_ref(),
-                    since: None,
-                    known,
-                    quorum_info,
-                    is_divergent,
-                    is_leased: false,
-                };
+                let (found, known) = (found.as_ref().map(CowEntry::as_entry), votes.highest());
+                let result = ReadResult { found: found.as_ref(), since: None, known, quorum_info, is_leased: false };
                 self.conditional_write(cx, task, conditional, result, out);
             } else if in_memory.is_some_and(|entry| entry.is_large()) {
                 answer_large(cx, task.origin, (subject.slot, &subject.key_ref()), subject.options, quorum_info, out);
             } else {
                 let hit = deliver_read(task.origin, in_memory.as_ref(), own.served_until(cx.now), quorum_info, out);
-                count_lookup(cx, subject.hash, ReadKind::Get, hit);
+                count_get(cx, (subject.hash, subject.options), ReadKind::Get, hit);
             }
             return Ok(());
         }
-        if vote.is_some() && (held.is_none() || locks) {
-            // A carried vote locks no copy, and one for "absent" does not say which versions that replica may have
-            // forgotten. So ask that owner too.
+        if vote.is_some() && held.is_none() {
+            // A carried vote for "absent" does not say which versions that replica may have forgotten.
             for at in (0..owners.len()).filter(|at| owners[*at] != *me) {
                 votes.targets.set(at, ReadResponse::Unasked);
             }
         }
-        if begins {
+        if asks_all {
             votes.wait_for_all();
         }
         if careful {
@@ -191,16 +180,19 @@ impl Coordinator {
         }
         let missing = usize::from(need).saturating_sub(usize::from(state.votes(subject.strict)));
         let others = || owners.iter().filter(|owner| *owner != me && !is_passed_over(&cx.view, **owner)).count();
-        let wanted = if careful { 0 } else { missing.max(if begins { others() } else { 0 }) };
+        let wanted = if careful { 0 } else { missing.max(if asks_all { others() } else { 0 }) };
         let read =
             Read { task, started: cx.now.mono, votes, body: None, fetching: None, awaits_write: false, conditional };
         let (id, Operation::Read(read)) = self.requests.park(cx, Operation::Read(read), None) else { unreachable!() };
+        if read.conditional.as_ref().is_some_and(|conditional| conditional.change.is_edit()) {
+            cx.open_writes.note_deciding(id.index());
+        }
         if let Some(bytes) = read.conditional.as_ref().map(|conditional| conditional.change.payload_bytes())
             && bytes >= METERED_BYTES_MIN
         {
             reserve_windows(cx, id, &read.task.subject, bytes);
         }
-        let holders = if needs_holders && !careful { read.ask_holders(cx, id, out) } else { 0 };
+        let holders = usize::from(needs_holders && !careful && read.ask_holder(cx, id, out));
         let has_asked = read.ask_first(cx, id, wanted.saturating_sub(holders), full, out);
         if has_asked && missing > 0 && vote.is_none() {
             // A vote is missing and on its way, so the verdict is to wait.
@@ -238,15 +230,14 @@ impl Coordinator {
             ReadStep::Locked => deliver(origin, locked_reply(false), out),
             ReadStep::Answered(Some(entry)) => self.repair(cx, subject, &read.votes, &entry.as_entry(), out),
             ReadStep::Fail { have } => {
-                // The missing vote may be that of an owner which decides on the key first. An effect must keep its
-                // locks, so it fails, and its sender repeats it.
-                let may_yield = |it: &&ConditionalWrite| it.left_to.is_some() && !it.is_effect();
-                if let Some(yielding) = read.conditional.as_ref().filter(may_yield)
+                // The missing vote may be that of an owner which decides on the key first.
+                if let Some(yielding) = read.conditional.as_ref().filter(|it| it.left_to.is_some())
                     && cx.now.mono < read.task.deadline
                 {
                     return self.begin_again(cx, &read.task, yielding, yielding.left_to.as_deref().copied(), out);
                 }
                 if !read.conditional.as_ref().is_some_and(|it| reject_locked(cx, origin, subject, it, out)) {
+                    read.conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));
                     let status = Status::Unavailable { need: read.votes.need(), have };
                     answer_failure(cx, origin, status, read.votes.loss.map(Loss::message), false, out);
                 }
@@ -279,10 +270,10 @@ impl Coordinator {
         if let Some(large) = large.filter(|large| !catch_up(cx, subject, large)) {
             let holder = holder_ahead(cx, subject, &votes, &large).filter(|_| origin.may_be_forwarded());
             return match (holder, &conditional) {
-                (Some(to), Some(conditional)) => self.leave_to_holder(cx, &task, conditional, to, out),
+                (Some(_), Some(conditional)) => self.begin_again(cx, &task, conditional, holder, out),
                 (Some(_), None) => self.restart(cx, &task, Op::Get, holder, out),
                 (None, _) => {
-                    conditional.iter().for_each(|conditional| conditional.release_until_retry(cx, subject, out));
+                    conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));
                     on_begun(cx, origin, Err(is_being_joined()), out);
                 }
             };
@@ -291,34 +282,24 @@ impl Coordinator {
             if large.is_some() {
                 answer_large(cx, origin, (subject.slot, &subject.key_ref()), subject.options, quorum_info, out);
             } else {
-                answer_read(
-                    cx,
-                    origin,
-                    subject.hash,
-                    entry.filter(|entry| !entry.is_large()).as_ref(),
-                    quorum_info,
-                    out,
-                );
+                answer_read(cx, origin, subject, entry.filter(|entry| !entry.is_large()).as_ref(), quorum_info, out);
             }
             return entry.iter().for_each(|entry| self.repair(cx, subject, &votes, entry, out));
         };
-        if conditional.left_to.is_none()
-            && let Err(refused) = check_alone(cx, subject, &conditional, &votes)
-        {
-            conditional.release_until_retry(cx, subject, out);
-            return on_begun(cx, origin, Err(refused), out);
-        }
-        if is_overtaken(cx, subject, &conditional.change) {
-            return self.begin_again(cx, &task, &conditional, conditional.left_to.as_deref().copied(), out);
+        if let Some(lock) = conditional.change.lock() {
+            return self.grant_lock(cx, &task, (&conditional, lock), (&votes, entry.as_ref(), quorum_info), out);
         }
         if let Some(&decider) = conditional.left_to.as_deref() {
-            return self.leave_to_holder(cx, &task, &conditional, decider, out);
+            return self.begin_again(cx, &task, &conditional, Some(decider), out);
+        }
+        if let Err(refused) = check_alone(cx, subject, &conditional, &votes) {
+            return on_begun(cx, origin, Err(refused), out);
         }
         if has_old_votes {
             return self.restart(cx, &task, conditional.op(), None, out);
         }
         // In a new mesh no owner is better linked, so the last hop decides. A request that has met a lock is refused.
-        if (conditional.has_condition() || conditional.is_lock())
+        if conditional.has_condition()
             && !conditional.met_lock
             && origin.may_be_forwarded()
             && let Some(decider) = self.better_linked(cx, &votes)
@@ -333,16 +314,11 @@ impl Coordinator {
         }
         let (subject, known, entry) = (&task.subject, votes.highest(), entry.as_ref());
         let since = written_since(cx, subject, votes.version_known_to(cx.routes.me()), entry, known);
-        // A crash could take the only copy of that write, and with it the base of the effect. The next read follows it.
-        if since.is_some() && conditional.is_lock() && !conditional.met_lock {
-            return self.restart(cx, &task, conditional.op(), None, out);
-        }
         if !quorum_info.sloppy {
             own_writes::show_own_write(cx, subject, &votes);
         }
         let since = since.as_ref().map(OwnedEntry::as_entry);
-        let result =
-            ReadResult { found: entry, since: since.as_ref(), known, quorum_info, is_divergent, is_leased: false };
+        let result = ReadResult { found: entry, since: since.as_ref(), known, quorum_info, is_leased: false };
         self.conditional_write(cx, task, &conditional, result, out);
     }
 
@@ -382,9 +358,9 @@ fn end_without_value(
     out: &mut dyn ShardOutbox,
 ) {
     if conditional.is_none() && cx.replica.may_miss_cold(subject.namespace, subject.options.purpose) {
-        return answer_read(cx, *origin, subject.hash, None, quorum_info, out);
+        return answer_read(cx, *origin, subject, None, quorum_info, out);
     }
-    conditional.iter().for_each(|conditional| conditional.release_until_retry(cx, subject, out));
+    conditional.iter().for_each(|conditional| conditional.give_up_lock(cx, subject, out));
     refuse_not_loaded(cx, *origin, &subject.key_ref(), out);
 }
 

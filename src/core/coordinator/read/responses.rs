@@ -11,7 +11,7 @@ use crate::coordinator::in_flight::Operation;
 use crate::coordinator::leased::reads::confirm_by_votes;
 use crate::coordinator::read_quorum::{Outcome, ReadQuorum, ReadResponse, Verdict};
 use crate::coordinator::read_repair::stale;
-use crate::coordinator::reply::{CowEntry, count_lookup, deliver_read};
+use crate::coordinator::reply::{CowEntry, count_get, deliver_read};
 use crate::coordinator::request::{ConditionalOp, ConditionalWrite, RequestKey};
 use crate::id::NodeId;
 use crate::origin::OperationId;
@@ -22,7 +22,6 @@ use crate::storage::{LocalCopy, Lookup};
 use crate::value::crdt::latest_run;
 use crate::value::join::{covers, wins};
 use crate::value::{Body, Entry, Hlc, Kind, OwnedEntry, Version};
-use crate::wire::ReadPurpose;
 use crate::wire::client::QuorumInfo;
 use crate::wire::peer::{Found, Refusal, ReplicaState, Replicated};
 
@@ -285,7 +284,7 @@ impl Read {
         outcome.version.is_none()
             && !subject.strict
             && self.conditional.is_none()
-            && subject.options.purpose == ReadPurpose::Exact
+            && !subject.options.purpose.may_miss()
             && may_have_evicted()
             && self.votes.unheard_owners().any(|member| is_up(&cx.view, member))
     }
@@ -359,7 +358,7 @@ impl Read {
             let hit = deliver_read(self.task.origin, Some(&entry), own.served_until(cx.now), quorum_info, out);
             // Copy the entry only if a replica needs repair.
             let repair = stale(&self.votes, entry.version).next().map(|_| OwnedEntry::from(&entry));
-            count_lookup(cx, subject.hash, ReadKind::QuorumGet, hit);
+            count_get(cx, (subject.hash, subject.options), ReadKind::QuorumGet, hit);
             cx.stats.divergent_reads += u64::from(outcome.divergent);
             return ReadStep::Answered(repair);
         }

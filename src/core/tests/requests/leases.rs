@@ -5,19 +5,16 @@
 
 use super::carried_votes::number;
 use super::mutations::{add, edit, include};
-use crate::id::{NamespaceId, TransactionId};
 use crate::limits::LEASE;
 use crate::namespace::{Namespace, Reads};
 use crate::testing::rig::node_id;
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written, value};
 use crate::tests::transactions::sender::{Sender, assert_committed};
-use crate::time::Wall;
-use crate::transaction::step::{LockRequest, Step};
-use crate::value::{Body, Entry, Hlc, Kind, MutationOp, Query, Version};
+use crate::value::{Body, Entry, Kind, MutationOp, Query, Version};
 use crate::wire::client::{Condition, Status};
 use crate::wire::lease::LeaseMessage;
-use crate::wire::peer::{Header, KeyRef, PeerMessage, ReplicaState, ReplicationKind};
+use crate::wire::peer::{KeyRef, PeerMessage, ReplicaState};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -359,49 +356,15 @@ fn a_first_grant_waits_for_an_edit_that_the_forwarding_owner_may_acknowledge() {
 }
 
 #[test]
-fn a_superseded_effect_waits_until_the_holder_has_the_newer_write() {
+fn a_transaction_is_not_answered_while_a_holder_reads_past_it() {
     let owners = written().owners(&get("k"));
-    let mut rig = held_by(&[owners[2]]);
-    let seen = Rc::new(Cell::new(None));
-    let sees = Rc::clone(&seen);
-    rig.set_fate(move |_, _, message| {
-        if let PeerMessage::Replicate { header, key, .. } = message {
-            sees.set(Some((*header, key.hash)));
-        }
-        Fate::Deliver
-    });
-    assert_written(&rig.call(owners[0], &put("1")));
-    let mut sender = Sender::within(&mut rig, owners[0], SPACE);
-    sender.add(&mut rig, "k", 10);
-    sender.add(&mut rig, "other", 10);
-    let mut commit = sender.begin_commit(&rig);
-    commit.run_until(&mut rig, "log");
-    hide_writes(&mut rig, owners[2]);
-    // The copy of a write that has timed out passes the lock.
-    rig.run_for(MILLI * 5);
-    let (header, hash) = seen.get().expect("the first write had copies");
-    let (hlc, key) = (Hlc::at(rig.wall(owners[0])), KeyRef { namespace: NamespaceId::of(SPACE), hash, key: b"k" });
-    let version = Version { hlc, ..Version::ZERO };
-    let entry = Entry { version, expires_at: None, hold_until: None, body: Body::Value(b"newer") };
-    let (header, kind) = (Header { hlc, ..header }, ReplicationKind::Client);
-    rig.inject(owners[1], owners[0], &PeerMessage::Replicate { id: 1, header, key, entry, fallback_for: None, kind });
-    rig.run_for(MILLI * 560);
-    assert_committed(commit.finish(&mut rig));
-    rig.run_for(MILLI);
-    assert_eq!(local(&mut rig, owners[2]), None);
-}
-
-#[test]
-fn a_lock_is_not_granted_while_a_holder_reads_past_it() {
-    let owners = written().owners(&get("k"));
-    for holder in [owners[1], owners[2]] {
+    for (holder, has_locks) in [(owners[1], false), (owners[2], false), (owners[1], true), (owners[2], true)] {
         let mut rig = held_by(&[holder]);
+        let sender = Sender::within(&mut rig, owners[0], SPACE);
+        let mut sender = if has_locks { sender.with_locks() } else { sender };
+        ["k", "other"].into_iter().for_each(|key| sender.put(&mut rig, key, "new"));
         pass_only_leases(&mut rig, holder);
-        let id = TransactionId { born: Wall(5), nonce: 0, round: 0 };
-        let (known, floor, times) = (None, Hlc(0), None);
-        let request = LockRequest { id, lease_ms: 1_000, known, may_wait: false, floor, bytes: 0, growth: 0, times };
-        let lock = Call::step("k", &Step::Lock(request).encode()).within(SPACE);
-        assert_eq!(rig.call(owners[0], &lock).status, Status::Ok);
+        assert_committed(sender.commit(&mut rig));
         assert_eq!(local(&mut rig, holder), None);
     }
 }
@@ -456,4 +419,15 @@ fn renewals_tell_the_other_owners_which_entries_are_in_use() {
     );
     repeat(&mut rig, &[C], &get(&key), 100);
     assert_eq!(reports.get(), 2, "once to each grantor, and no more when the entry is popular");
+}
+
+#[test]
+fn a_read_that_checks_another_counts_as_no_hit_or_miss() {
+    let lookups = |rig: &Rig| (0..4).map(|node| rig.stats(node)).map(|it| it.hits + it.misses).sum::<u64>();
+    let mut rig = held_by(&[A]);
+    for (node, call) in (0..4).flat_map(|node| [get("k"), get("k").r(1), get("absent")].map(|call| (node, call))) {
+        let (before, check) = (lookups(&rig), call.clone().as_check());
+        assert_eq!(rig.call(node, &check).value, rig.call(node, &call).value);
+        assert_eq!(lookups(&rig), before + 1, "{call:?} at {node}");
+    }
 }

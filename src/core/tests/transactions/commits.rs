@@ -1,14 +1,14 @@
 //! Commits without faults: their steps, their conflicts, and the reasons for a refusal.
 
 use super::sender::{Sender, assert_committed};
-use super::{SETTLED, locks_and_logs, read, read_at, rig, rig_with};
+use super::{SETTLED, open, read, read_at, rig, rig_with};
 use crate::id::ActorId;
-use crate::namespace::{Ack, Eviction, Mode, Namespace};
+use crate::namespace::{Eviction, Mode, Namespace};
 use crate::testing::{Call, Fate, Rig, RigConfig};
-use crate::tests::requests::mutations::{add, edit, include, members, push};
+use crate::tests::requests::mutations::{add, edit, include, members};
 use crate::tests::schedules::{A, B, C, GHOST, MILLI, assert_written};
-use crate::transaction::{Abort, Access, Verdict};
-use crate::value::{Delta, End, Kind, ListChange, MutationOp, MutationResult, Pairs, PutCondition, Start};
+use crate::transaction::{Abort, Access, LEASE, Verdict};
+use crate::value::{Delta, Kind, MutationOp, MutationResult, Pairs, PutCondition, Start};
 use crate::wire::client::{Status, Ttl};
 use crate::wire::peer::PeerMessage;
 
@@ -30,7 +30,7 @@ fn one_key_commits_in_one_step_without_a_lock() {
         assert_eq!(sender.add(&mut rig, "k", 2), MutationResult::Number(total));
         assert_eq!(sender.commit(&mut rig), Ok(Verdict::Committed { acks: Some(2) }));
         assert_eq!(sender.take_sent(), ["apply k"]);
-        assert_eq!(locks_and_logs(&mut rig), (0, 0));
+        assert_eq!(open(&mut rig), 0);
         assert_eq!(read(&mut rig, &["k"]), total.to_string());
     }
 }
@@ -47,9 +47,9 @@ fn a_conflict_writes_nothing_and_the_third_attempt_takes_the_lock() {
     assert_eq!(sender.add(&mut rig, "k", 100), MutationResult::Number(103));
     assert!(matches!(rig.call(B, &add("k", 1)).status, Status::Overloaded { .. }), "the lock is kept");
     assert_committed(sender.commit(&mut rig));
-    assert_eq!(sender.take_sent(), ["apply k", "apply k", "lock k", "write k"], "one effect needs no log");
+    assert_eq!(sender.take_sent(), ["apply k", "apply k", "lock k", "primary k"]);
     assert_eq!(read(&mut rig, &["k"]), "103");
-    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert_eq!(open(&mut rig), 0);
 }
 
 #[test]
@@ -94,16 +94,16 @@ fn a_draft_from_a_stale_copy_is_not_committed() {
 }
 
 #[test]
-fn two_effects_are_locked_logged_and_written() {
+fn a_part_ends_the_locks_of_its_keys() {
     let mut rig = rig();
     write_everywhere(&mut rig, add("a", 10));
-    let mut sender = Sender::new(&mut rig, A);
+    let mut sender = Sender::new(&mut rig, A).with_locks();
     sender.add(&mut rig, "a", -3);
     sender.add(&mut rig, "b", 3);
     assert_eq!(sender.get(&mut rig, "c"), None);
     assert_eq!(sender.commit(&mut rig), Ok(Verdict::Committed { acks: Some(2) }));
-    assert_eq!(sender.take_sent(), ["lock a b c", "log B", "unlock c", "write a b", "forget B"]);
-    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert_eq!(sender.take_sent(), ["lock a b c", "primary a"]);
+    assert_eq!(open(&mut rig), 0);
     for node in [A, B, C] {
         assert_eq!(read_at(&mut rig, node, &Call::get("a").r(1)).as_deref(), Some("7"));
         assert_eq!(read_at(&mut rig, node, &Call::get("b").r(1)).as_deref(), Some("3"));
@@ -113,7 +113,7 @@ fn two_effects_are_locked_logged_and_written() {
 #[test]
 fn a_stale_draft_runs_again_under_its_locks() {
     let mut rig = rig();
-    let mut sender = Sender::new(&mut rig, B);
+    let mut sender = Sender::new(&mut rig, B).with_locks();
     for expected in [Ok(Verdict::Rerun), Ok(Verdict::Committed { acks: Some(2) })] {
         sender.add(&mut rig, "a", 1);
         sender.add(&mut rig, "b", 1);
@@ -122,7 +122,7 @@ fn a_stale_draft_runs_again_under_its_locks() {
         }
         assert_eq!(sender.commit(&mut rig), expected);
     }
-    assert_eq!(sender.take_sent(), ["lock a b", "log A", "write a b", "forget A"]);
+    assert_eq!(sender.take_sent(), ["lock a b", "primary a"]);
     assert_eq!(read(&mut rig, &["a", "b"]), "11 1");
 }
 
@@ -138,65 +138,62 @@ fn a_key_that_is_only_overwritten_causes_no_repeat() {
     }
 }
 
+/// Two transactions with locks, which add 1 to "a" and "b", and to "b" and "c".
+fn older_and_younger(rig: &mut Rig) -> [Sender; 2] {
+    [(A, ["a", "b"]), (B, ["b", "c"])].map(|(node, keys)| {
+        rig.run_for(MILLI);
+        let mut sender = Sender::new(rig, node).with_locks();
+        keys.iter().for_each(|key| drop(sender.add(rig, key, 1)));
+        sender
+    })
+}
+
 #[test]
-fn a_younger_transaction_releases_its_locks_and_waits_for_the_contended_key_alone() {
+fn a_younger_transaction_waits_for_the_lease_of_an_older_one_that_has_stalled() {
     let mut rig = rig();
-    let mut older = Sender::new(&mut rig, A);
-    rig.run_for(MILLI);
-    let mut younger = Sender::new(&mut rig, B);
-    for (sender, keys) in [(&mut older, ["a", "b"]), (&mut younger, ["b", "c"])] {
-        keys.iter().for_each(|key| drop(sender.add(&mut rig, key, 1)));
-    }
-    let mut first = older.begin_commit(&rig);
-    first.run_until(&mut rig, "log");
-    let mut second = younger.begin_commit(&rig);
-    second.run_until(&mut rig, "unlock");
-    second.run_until(&mut rig, "lock");
-    assert_eq!(locks_and_logs(&mut rig), (6, 0), "three copies of the older one's two keys");
-    assert_committed(first.finish(&mut rig));
-    assert_eq!(second.finish(&mut rig), Ok(Verdict::Rerun));
-    assert_eq!(younger.take_sent(), ["lock b c", "unlock b c", "lock b", "lock c"]);
-    ["b", "c"].iter().for_each(|key| drop(younger.add(&mut rig, key, 1)));
+    let [mut older, mut younger] = older_and_younger(&mut rig);
+    let (mut stalled, began) = (older.begin_commit(&rig), rig.now());
+    stalled.run_until(&mut rig, "primary");
     assert_committed(younger.commit(&mut rig));
-    assert_eq!(read(&mut rig, &["a", "b", "c"]), "1 2 1");
-    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert!(rig.now() >= began + LEASE);
+    assert_eq!(stalled.finish(&mut rig), Ok(Verdict::Rerun), "the vote finds the change that its lock has let pass");
+    assert_eq!(read(&mut rig, &["a", "b", "c"]), "- 1 1");
 }
 
 #[test]
-fn a_transaction_that_gets_no_lock_times_out_and_writes_nothing() {
+fn an_older_transaction_takes_the_lock_of_a_younger_one() {
     let mut rig = rig();
-    let (mut holder, mut waiter) = (Sender::new(&mut rig, A), Sender::new(&mut rig, B));
-    ["a", "b"].iter().for_each(|key| holder.put(&mut rig, key, "holder"));
-    ["b", "c"].iter().for_each(|key| waiter.put(&mut rig, key, "waiter"));
-    holder.begin_commit(&rig).run_until(&mut rig, "log");
-    assert_eq!(waiter.commit(&mut rig), Err(Abort::Timeout));
-    assert_eq!(locks_and_logs(&mut rig), (4, 0));
-    assert_eq!(read(&mut rig, &["c"]), "-");
+    let [mut older, mut younger] = older_and_younger(&mut rig);
+    let (mut wounded, began) = (younger.begin_commit(&rig), rig.now());
+    wounded.run_until(&mut rig, "primary");
+    assert_committed(older.commit(&mut rig));
+    assert!(rig.now() < began + LEASE / 4);
+    assert_eq!(wounded.finish(&mut rig), Ok(Verdict::Rerun));
+    for expected in [Verdict::Rerun, Verdict::Committed { acks: Some(2) }] {
+        ["b", "c"].iter().for_each(|key| drop(younger.add(&mut rig, key, 1)));
+        assert_eq!(younger.commit(&mut rig), Ok(expected));
+    }
+    assert_eq!((read(&mut rig, &["a", "b", "c"]), open(&mut rig)), ("1 2 1".into(), 0));
 }
 
 #[test]
-fn a_grant_from_before_a_flush_is_requested_again() {
+fn a_transaction_that_began_before_a_flush_runs_again() {
     let mut rig = rig();
     let mut sender = Sender::new(&mut rig, A);
-    sender.put(&mut rig, "a", "1");
-    sender.add(&mut rig, "stale", 1);
-    write_everywhere(&mut rig, add("stale", 1));
-    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    ["a", "b"].iter().for_each(|key| sender.put(&mut rig, key, "1"));
     rig.run_for(MILLI * 5);
     rig.empty(&[A, B, C], |table, mark| {
         table.flush("default", mark).unwrap();
     });
     rig.run_for(MILLI * 5);
-    sender.put(&mut rig, "a", "1");
-    sender.put(&mut rig, "b", "2");
+    assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
+    ["a", "b"].iter().for_each(|key| sender.put(&mut rig, key, "2"));
     assert_committed(sender.commit(&mut rig));
-    assert_eq!(sender.take_sent()[..3], ["lock a stale", "lock b", "lock a"]);
-    assert_eq!(read(&mut rig, &["a", "b", "stale"]), "1 2 -");
-    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    assert_eq!((read(&mut rig, &["a", "b"]), open(&mut rig)), ("2 2".into(), 0));
 }
 
 #[test]
-fn a_full_namespace_refuses_growth_at_the_lock_and_accepts_removals() {
+fn a_full_namespace_refuses_growth_and_accepts_removals() {
     let mut rig =
         rig_with(vec![Namespace { eviction: Eviction::None, memory_max: Some(1 << 20), ..Namespace::new("kept") }]);
     for (key, member) in [("x", "1"), ("x", "2"), ("y", "1"), ("y", "2")] {
@@ -208,11 +205,12 @@ fn a_full_namespace_refuses_growth_at_the_lock_and_accepts_removals() {
         while rig.call(A, &put()).status == Status::Ok {}
     }
     let mut sender = Sender::within(&mut rig, A, "kept");
-    sender.mutate(&mut rig, "x", Kind::Set, MutationOp::Remove(vec![b"1"]));
-    sender.put(&mut rig, "z", [7; 1_000]);
-    assert_eq!(sender.commit(&mut rig), Err(Abort::Failed(Status::OutOfMemory)));
-    assert_eq!(sender.take_sent(), ["lock x z", "unlock x z"]);
-    assert_eq!(locks_and_logs(&mut rig), (0, 0));
+    for expected in [Ok(Verdict::Rerun), Err(Abort::Failed(Status::OutOfMemory))] {
+        sender.mutate(&mut rig, "x", Kind::Set, MutationOp::Remove(vec![b"1"]));
+        sender.put(&mut rig, "z", [7; 1_000]);
+        assert_eq!(sender.commit(&mut rig), expected);
+    }
+    assert_eq!(open(&mut rig), 0);
     assert_eq!(members(&rig.call(B, &Call::get("x").within("kept"))).len(), 2);
 
     let mut sender = Sender::within(&mut rig, A, "kept");
@@ -224,33 +222,14 @@ fn a_full_namespace_refuses_growth_at_the_lock_and_accepts_removals() {
 }
 
 #[test]
-fn a_durable_namespace_writes_additions_before_removals() {
-    let namespaces = vec![Namespace { ack: Ack::Log, ..Namespace::new("kept") }];
-    let mut rig = Rig::new(RigConfig { disks: 3, namespaces, ..RigConfig::default() });
-    let pop = MutationOp::List(ListChange::Pop { end: End::First, count: 1 });
-    let append = MutationOp::List(ListChange::Push { end: End::Last, present: false, values: vec![b"1"] });
-    let moves = [
-        ("list", Kind::List, push as fn(&str, &str) -> Call, pop, append),
-        ("set", Kind::Set, include, MutationOp::Remove(vec![b"1"]), insert("1")),
-    ];
-    for (from, kind, fill, removal, addition) in moves {
-        ["1", "2"].iter().for_each(|item| write_everywhere(&mut rig, fill(from, item).within("kept")));
-        let (mut sender, to) = (Sender::within(&mut rig, A, "kept"), format!("to-{from}"));
-        sender.mutate(&mut rig, from, kind, removal);
-        sender.mutate(&mut rig, &to, kind, addition);
-        assert_committed(sender.commit(&mut rig));
-        assert_eq!(sender.take_sent()[2..4], [format!("write {to}"), format!("write {from}")]);
-    }
-}
-
-#[test]
 fn commits_aborts_and_edits_share_one_run() {
     let mut rig = rig();
     write_everywhere(&mut rig, include("a", "x"));
     let size = |rig: &mut Rig| rig.call(A, &Call::get("a")).value.unwrap().len();
     let with_one_run = size(&mut rig);
     for round in 0..24 {
-        let mut sender = Sender::new(&mut rig, round % 3);
+        let sender = Sender::new(&mut rig, B);
+        let mut sender = if round % 2 == 1 { sender.with_locks() } else { sender };
         sender.mutate(&mut rig, "a", Kind::Set, insert("x"));
         if round % 4 > 0 {
             sender.add(&mut rig, "b", 1);
@@ -263,7 +242,7 @@ fn commits_aborts_and_edits_share_one_run() {
             }
             _ => assert_committed(sender.commit(&mut rig)),
         }
-        assert_eq!(locks_and_logs(&mut rig), (0, 0));
+        assert_eq!(open(&mut rig), 0);
         assert_eq!(size(&mut rig), with_one_run, "round {round}");
     }
     assert_eq!(read(&mut rig, &["b"]), "12");

@@ -1,7 +1,7 @@
-//! Large transactions, with tiny limits: absent keys, placeholders, effects in parts, and the times of scripts.
+//! Large transactions, with tiny limits: absent keys, placeholders, effects in chunks, and the times of scripts.
 
 use super::sender::{Sender, assert_committed};
-use super::{locks_and_logs, read, rig};
+use super::{open, read, rig};
 use crate::testing::{Call, Rig};
 use crate::tests::requests::mutations::{answered, include};
 use crate::tests::schedules::{A, B, C, MILLI, assert_written};
@@ -24,12 +24,12 @@ fn cleanup(rig: &mut Rig, sender: &mut Sender) -> [bool; 2] {
 }
 
 #[test]
-fn absent_keys_are_read_under_the_other_locks_and_get_none() {
+fn absent_keys_get_no_lock_and_are_read_while_the_others_have_intents() {
     let mut rig = rig();
-    let mut sender = sender(&mut rig, A);
+    let mut sender = sender(&mut rig, A).with_locks();
     assert_eq!(cleanup(&mut rig, &mut sender), [false; 2]);
     assert_committed(sender.commit(&mut rig));
-    assert_eq!(sender.take_sent(), ["lock w", "read x y", "write w"]);
+    assert_eq!(sender.take_sent(), ["lock w", "secondary w", "read x y", "primary w", "finish w"]);
 }
 
 #[test]
@@ -45,17 +45,17 @@ fn an_absent_key_that_gets_a_value_is_a_conflict() {
 }
 
 #[test]
-fn an_absent_key_that_another_transaction_holds_is_not_taken_for_unchanged() {
+fn an_absent_key_with_an_intent_is_not_taken_for_unchanged() {
     let mut rig = rig();
-    let (mut reader, mut writer) = (sender(&mut rig, A), Sender::new(&mut rig, B));
+    let (mut reader, mut writer) = (sender(&mut rig, A).with_locks(), sender(&mut rig, B).with_locks());
     cleanup(&mut rig, &mut reader);
-    ["x", "z"].into_iter().for_each(|key| writer.put(&mut rig, key, "2"));
+    writer.put(&mut rig, "x", "2");
+    assert!(!writer.delete(&mut rig, "z"));
     let mut writing = writer.begin_commit(&rig);
-    writing.run_until(&mut rig, "log");
-    let mut reading = reader.begin_commit(&rig);
-    reading.run_until(&mut rig, "lock x");
+    writing.run_until(&mut rig, "finish");
+    assert_eq!(reader.commit(&mut rig), Ok(Verdict::Rerun));
     assert_committed(writing.finish(&mut rig));
-    assert_eq!(reading.finish(&mut rig), Ok(Verdict::Rerun));
+    assert_eq!(read(&mut rig, &["w", "x"]), "- 2");
 }
 
 #[test]
@@ -104,64 +104,31 @@ fn sizes(rig: &mut Rig) -> Vec<u64> {
     let count = Call::mutate("set", &Mutation { kind: Kind::Set, change: MutationOp::Query(Query::Count) }).r(3);
     let running: Vec<_> = [A, B, C].into_iter().filter(|node| rig.is_running(*node)).collect();
     let size = |node| match answered(&rig.call(node, &count)) {
-        MutationResult::Count(size) => size.unwrap(),
+        MutationResult::Count(size) => size.unwrap_or(0),
         other => panic!("{other:?}"),
     };
     running.into_iter().map(size).collect()
 }
 
 #[test]
-fn the_parts_of_an_effect_show_together() {
+fn the_chunks_of_an_effect_show_together() {
     let mut rig = rig();
     let mut sender = sender(&mut rig, A);
     insert(&mut rig, &mut sender, 0..35);
     let mut commit = sender.begin_commit(&rig);
-    commit.run_until(&mut rig, "write");
+    commit.run_until(&mut rig, "primary");
     for node in 0..3 {
         let peeked = rig.call(node, &Call::step("set", &Step::Peek { wants_value: true }.encode()));
         let state = KeyState::decode(peeked.value.as_deref().expect("a state")).expect("a node has encoded it");
         assert_eq!(state.revision, Some(Revision::default()));
     }
     assert_committed(commit.finish(&mut rig));
-    assert_eq!(
-        sender.take_sent().join(", "),
-        format!("lock set, {}log B, write set, forget B", "part set, ".repeat(4))
-    );
-    assert_eq!((sizes(&mut rig), locks_and_logs(&mut rig)), (vec![35; 3], (0, 0)));
-}
-
-/// A replay stops at any part when its log is dropped.
-#[test]
-fn a_part_that_is_replayed_after_the_commit_leaves_no_lock() {
-    let mut rig = rig();
-    let mut sender = sender(&mut rig, A);
-    insert(&mut rig, &mut sender, 0..35);
-    let mut commit = sender.begin_commit(&rig);
-    commit.run_until(&mut rig, "part");
-    let first_part = commit.next_steps();
-    assert_committed(commit.finish(&mut rig));
-    sender.send_again(&mut rig, &first_part);
-    assert_eq!((locks_and_logs(&mut rig), sizes(&mut rig)), ((0, 0), vec![35; 3]));
-}
-
-/// The sender repeats the last part if the other owners pull slowly.
-#[test]
-fn a_replacement_that_was_edited_since_needs_no_parts_again() {
-    let mut rig = rig();
-    let mut sender = sender(&mut rig, A);
-    sender.draft(&mut rig, "set", Access::Overwrite).delete();
-    insert(&mut rig, &mut sender, 0..35);
-    let mut commit = sender.begin_commit(&rig);
-    commit.run_until(&mut rig, "write");
-    let last_part = commit.next_steps();
-    assert_committed(commit.finish(&mut rig));
-    assert_written(&rig.call(A, &include("set", "later").w(3)));
-    sender.send_again(&mut rig, &last_part);
-    assert_eq!((locks_and_logs(&mut rig), sizes(&mut rig)), ((0, 0), vec![36; 3]));
+    assert_eq!(sender.take_sent().join(", "), format!("lock set, {}primary set", "chunk set, ".repeat(4)));
+    assert_eq!((sizes(&mut rig), open(&mut rig)), (vec![35; 3], 0));
 }
 
 #[test]
-fn a_later_part_undoes_an_earlier_one_and_a_small_result_is_flat() {
+fn a_later_chunk_undoes_an_earlier_one_and_a_small_result_is_flat() {
     let mut rig = rig();
     assert_written(&rig.call(A, &include("set", "old").w(3)));
     let mut sender = sender(&mut rig, A);
@@ -174,50 +141,51 @@ fn a_later_part_undoes_an_earlier_one_and_a_small_result_is_flat() {
     assert!(!crate::value::large::is_large(&rig.call(C, &Call::get("set")).value.unwrap()));
 }
 
-/// Each node is the sender once, so the owner with the parts dies in one of the rounds.
 #[test]
-fn a_log_replays_the_parts_of_a_dead_sender() {
+fn the_other_owners_have_the_chunks_if_the_sender_dies() {
     for node in [A, B, C] {
-        let mut rig = rig();
-        let mut sender = sender(&mut rig, node);
-        insert(&mut rig, &mut sender, 0..35);
-        sender.put(&mut rig, "k", "1");
-        sender.begin_commit(&rig).run_until(&mut rig, "write");
-        rig.kill(node);
-        rig.all_believe_down(node, true);
-        rig.run_for(LEASE * 2);
-        assert_eq!(locks_and_logs(&mut rig), (0, 0), "sender {node}");
-        assert_eq!((sizes(&mut rig), read(&mut rig, &["k"])), (vec![35; 2], "1".to_owned()), "sender {node}");
+        for (unsent, size, string) in [("primary", 0, "-"), ("finish", 35, "1")] {
+            let mut rig = rig();
+            let mut sender = sender(&mut rig, node);
+            insert(&mut rig, &mut sender, 0..35);
+            sender.put(&mut rig, "k", "1");
+            sender.begin_commit(&rig).run_until(&mut rig, unsent);
+            rig.kill(node);
+            rig.all_believe_down(node, true);
+            rig.run_for(LEASE * 10);
+            assert_eq!(open(&mut rig), 0, "sender {node}, before {unsent}");
+            assert_eq!(read(&mut rig, &["k"]), string, "sender {node}, before {unsent}");
+            assert_eq!(sizes(&mut rig), [size; 2], "sender {node}, before {unsent}");
+        }
     }
 }
 
 #[test]
-fn parts_that_their_owner_has_dropped_are_sent_again_on_top_of_later_edits() {
+fn chunks_that_the_owners_have_dropped_are_sent_again_on_top_of_later_edits() {
     let mut rig = rig();
     let mut sender = sender(&mut rig, A);
     insert(&mut rig, &mut sender, 0..35);
-    sender.put(&mut rig, "k", "1");
     let mut commit = sender.begin_commit(&rig);
-    commit.run_until(&mut rig, "write");
-    // The log dies with its holder, and the locks end.
-    rig.kill(B);
-    rig.all_believe_down(B, true);
-    rig.run_for(LEASE * 2);
-    assert_written(&rig.call(A, &include("set", "later")));
-    assert_committed(commit.finish(&mut rig));
-    rig.run_for(LEASE * 2);
-    assert_eq!(sizes(&mut rig), [36; 2]);
+    commit.run_until(&mut rig, "primary");
+    rig.run_for(LEASE * 3);
+    assert_written(&rig.call(A, &include("set", "later").w(3)));
+    assert_eq!(commit.finish(&mut rig), Ok(Verdict::Rerun));
+    for is_committed in [false, true] {
+        insert(&mut rig, &mut sender, 0..35);
+        assert_eq!(sender.commit(&mut rig) != Ok(Verdict::Rerun), is_committed);
+    }
+    assert_eq!((sizes(&mut rig), open(&mut rig)), (vec![36; 3], 0));
 }
 
 #[test]
 fn a_script_runs_again_if_the_last_writer_of_its_key_had_a_later_time() {
-    for locks in [false, true] {
+    for has_other_key in [false, true] {
         let mut rig = rig();
         let now = rig.wall(A).0 * 1_000;
         let run = |rig: &mut Rig, sender: &mut Sender, micros| {
             let time = sender.transaction.script_time(micros);
             sender.add(rig, "k", 1);
-            locks.then(|| sender.put(rig, "other", "1"));
+            has_other_key.then(|| sender.put(rig, "other", "1"));
             (time - now, sender.commit(rig) == Ok(Verdict::Rerun))
         };
         let (mut ahead, mut behind) = (sender(&mut rig, A), sender(&mut rig, B));

@@ -4,7 +4,6 @@
 
 mod commits;
 mod faults;
-mod forwarded_locks;
 mod large;
 mod locked_keys;
 mod parts;
@@ -45,9 +44,8 @@ fn read(rig: &mut Rig, keys: &[&str]) -> String {
     values.collect::<Vec<_>>().join(" ")
 }
 
-/// The locks and the batch logs of all running nodes, after the messages in flight have arrived.
-fn locks_and_logs(rig: &mut Rig) -> (usize, usize) {
+/// The locks and the intents of all running nodes, after the messages in flight have arrived.
+fn open(rig: &mut Rig) -> usize {
     rig.run_for(MILLI * 2);
-    let open = rig.nodes.iter().filter_map(|node| Some(node.shard.as_ref()?.open_transactions()));
-    open.fold((0, 0), |sum, open| (sum.0 + open.0, sum.1 + open.1))
+    rig.nodes.iter().filter_map(|node| Some(node.shard.as_ref()?.open_transactions())).sum()
 }

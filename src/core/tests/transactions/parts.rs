@@ -2,12 +2,13 @@
 
 use super::commits::insert;
 use super::sender::{Sender, assert_committed};
-use super::{SETTLED, locks_and_logs, read, rig};
+use super::{SETTLED, open, read, rig};
 use crate::id::NamespaceId;
 use crate::namespace::{Ack, Namespace};
 use crate::testing::{Call, Fate, Rig, RigConfig};
 use crate::tests::requests::mutations::{add, include, members};
 use crate::tests::schedules::{A, B, MILLI, assert_written};
+use crate::time::Wall;
 use crate::transaction::step::{PartRefusal, PartStep, Step};
 use crate::transaction::{Abort, Limits, Resolved, Verdict};
 use crate::value::{Kind, MutationOp};
@@ -18,8 +19,11 @@ use bytes::Bytes;
 use std::cell::Cell;
 use std::rc::Rc;
 
+/// A request that is younger than all nodes.
+const FENCE: RequestId = RequestId { sender: 9, number: 1, open_before: 0, began: Wall(u64::MAX / 2), is_retry: false };
+
 /// Five nodes, and two keys with other owners, which hold 10 and 20. The second key's part is the primary one.
-fn five() -> (Rig, [String; 2]) {
+pub(super) fn five() -> (Rig, [String; 2]) {
     let mut rig = Rig::new(RigConfig { nodes: 5, ..RigConfig::default() });
     rig.run_for(SETTLED);
     let owners = |key: &str| rig.owners(&Call::get(key)).into_iter().map(|owner| 1 << owner).sum::<u32>();
@@ -29,14 +33,14 @@ fn five() -> (Rig, [String; 2]) {
     (rig, ["a".to_owned(), other])
 }
 
-fn transfer(rig: &mut Rig, node: usize, [from, to]: &[String; 2]) -> Sender {
-    let mut sender = Sender::new(rig, node).by_parts(rig);
+pub(super) fn transfer(rig: &mut Rig, node: usize, [from, to]: &[String; 2]) -> Sender {
+    let mut sender = Sender::new(rig, node);
     sender.add(rig, from, -3);
     sender.add(rig, to, 3);
     sender
 }
 
-fn balances(rig: &mut Rig, [from, to]: &[String; 2]) -> String {
+pub(super) fn balances(rig: &mut Rig, [from, to]: &[String; 2]) -> String {
     read(rig, &[from, to])
 }
 
@@ -48,7 +52,7 @@ fn commit_message<'a>(message: &PeerMessage<'a>) -> Option<CommitMessage<'a>> {
 #[test]
 fn keys_with_the_same_owners_share_one_step_and_eight_messages() {
     let (mut rig, messages) = (rig(), Rc::new(Cell::new(0)));
-    let mut sender = Sender::new(&mut rig, A).by_parts(&mut rig);
+    let mut sender = Sender::new(&mut rig, A);
     ["a", "b", "c", "d"].into_iter().for_each(|key| sender.put(&mut rig, key, key));
     sender.add(&mut rig, "n", 5);
     let counted = messages.clone();
@@ -58,7 +62,7 @@ fn keys_with_the_same_owners_share_one_step_and_eight_messages() {
         Fate::Deliver
     });
     assert_eq!(sender.commit(&mut rig), Ok(Verdict::Committed { acks: Some(2) }));
-    assert_eq!((sender.take_sent(), locks_and_logs(&mut rig), messages.get()), (vec!["primary a".into()], (0, 0), 8));
+    assert_eq!((sender.take_sent(), open(&mut rig), messages.get()), (vec!["primary a".into()], 0, 8));
     rig.kill(A);
     assert_eq!(read(&mut rig, &["a", "b", "c", "d", "n"]), "a b c d 5");
 }
@@ -68,7 +72,7 @@ fn many_absent_keys_are_checked_in_their_part() {
     for is_created in [false, true] {
         let mut rig = rig();
         let limits = Limits { locked_keys: 1, ..Limits::default() };
-        let mut sender = Sender::new(&mut rig, A).with_limits(limits).by_parts(&mut rig);
+        let mut sender = Sender::new(&mut rig, A).with_limits(limits);
         sender.add(&mut rig, "n", 5);
         assert_eq!(["x", "y", "z"].map(|key| sender.delete(&mut rig, key)), [false; 3]);
         if is_created {
@@ -86,7 +90,7 @@ fn a_changed_key_ends_all_intents_and_the_program_runs_again() {
     let mut sender = transfer(&mut rig, A, &keys);
     assert_written(&rig.call(B, &add(&keys[1], 100).w(3)));
     assert_eq!(sender.commit(&mut rig), Ok(Verdict::Rerun));
-    assert_eq!((locks_and_logs(&mut rig), balances(&mut rig, &keys)), ((0, 0), "10 120".into()));
+    assert_eq!((open(&mut rig), balances(&mut rig, &keys)), (0, "10 120".into()));
     sender.add(&mut rig, &keys[0], -3);
     sender.add(&mut rig, &keys[1], 3);
     assert_committed(sender.commit(&mut rig));
@@ -101,7 +105,7 @@ fn the_owners_end_the_parts_of_a_dead_sender_as_its_primary_part_has_ended() {
             transfer(&mut rig, node, &keys).begin_commit(&rig).run_until(&mut rig, unsent);
             rig.kill(node);
             rig.run_for(MILLI * 450);
-            assert_eq!(locks_and_logs(&mut rig), (0, 0), "{node} died before {unsent}");
+            assert_eq!(open(&mut rig), 0, "{node} died before {unsent}");
             rig.all_believe_down(node, true);
             assert_eq!(balances(&mut rig, &keys), wanted, "{node} died before {unsent}");
         }
@@ -115,11 +119,9 @@ fn a_slow_sender_cannot_commit_after_its_secondary_part_was_aborted() {
     let mut commit = sender.begin_commit(&rig);
     commit.run_until(&mut rig, "primary");
     rig.run_for(MILLI * 300);
-    assert_eq!(locks_and_logs(&mut rig), (0, 0));
-    commit.run_until(&mut rig, "lock");
+    assert_eq!(open(&mut rig), 0);
+    assert_eq!(commit.finish(&mut rig), Ok(Verdict::Rerun));
     assert_eq!(balances(&mut rig, &keys), "10 20");
-    assert_committed(commit.finish(&mut rig));
-    assert_eq!(balances(&mut rig, &keys), "7 23");
 }
 
 #[test]
@@ -145,7 +147,7 @@ fn a_sender_learns_the_outcome_if_the_proposer_dies() {
         assert!(sender.take_sent().iter().any(|batch| batch.starts_with("resolve")));
         rig.clear_fate();
         rig.run_for(MILLI * 2_000);
-        assert_eq!((locks_and_logs(&mut rig), balances(&mut rig, &keys)), ((0, 0), wanted.into()));
+        assert_eq!((open(&mut rig), balances(&mut rig, &keys)), (0, wanted.into()));
     }
 }
 
@@ -169,7 +171,7 @@ fn reads_and_plain_writes_wait_at_a_secondary_part() {
 fn an_owner_that_misses_a_part_gets_its_keys_as_writes() {
     let mut rig = rig();
     rig.set_exchanges(false);
-    let mut sender = Sender::new(&mut rig, A).by_parts(&mut rig);
+    let mut sender = Sender::new(&mut rig, A);
     ["a", "b"].into_iter().for_each(|key| sender.put(&mut rig, key, key));
     rig.set_fate(
         |_, to, message| if to == B && commit_message(message).is_some() { Fate::Drop } else { Fate::Deliver },
@@ -181,11 +183,12 @@ fn an_owner_that_misses_a_part_gets_its_keys_as_writes() {
 
 #[test]
 fn a_fence_holds_the_reply_or_prevents_the_commit() {
-    let id = RequestId { sender: 9, number: 1, open_before: 0, is_retry: false };
-    let resolve = Step::Part(PartStep::Resolve { id, aborts: true }).encode();
-    for is_resolved_first in [false, true] {
+    let id = FENCE;
+    let resolve = Step::Part(PartStep::Resolve { id, lowered: 0 }).encode();
+    for (is_resolved_first, has_locks) in [(false, false), (true, false), (false, true), (true, true)] {
         let (mut rig, keys) = five();
-        let mut sender = transfer(&mut rig, A, &keys);
+        let sender = transfer(&mut rig, A, &keys);
+        let mut sender = if has_locks { sender.with_locks() } else { sender };
         let fence = ((NamespaceId::of("default"), "a".into()), id, Some(b"reply".to_vec()));
         sender.transaction.set_fences([fence].into_iter());
         if is_resolved_first {
@@ -199,18 +202,6 @@ fn a_fence_holds_the_reply_or_prevents_the_commit() {
             assert_eq!((answer.status, answer.value), (Status::Ok, Some(b"\0\0\0\0reply".to_vec())));
         }
     }
-}
-
-#[test]
-fn a_transaction_that_takes_locks_gives_up_its_fences_first() {
-    let id = RequestId { sender: 9, number: 1, open_before: 0, is_retry: false };
-    let mut rig = rig();
-    let mut sender = Sender::new(&mut rig, A);
-    ["a", "b"].into_iter().for_each(|key| sender.put(&mut rig, key, key));
-    sender.transaction.set_fences([((NamespaceId::of("default"), "a".into()), id, Some(Vec::new()))].into_iter());
-    assert_committed(sender.commit(&mut rig));
-    let answer = rig.call(B, &Call::step("a", &Step::Part(PartStep::Resolve { id, aborts: true }).encode()));
-    assert_eq!(PartRefusal::decode(&answer.value.unwrap()), Some(PartRefusal::Unrecorded));
 }
 
 /// Five nodes with disks, and two sets with other owners. The first has the members 1 and 2.
@@ -227,7 +218,7 @@ fn five_with_disks() -> (Rig, [String; 2]) {
 }
 
 fn move_member(rig: &mut Rig, [from, to]: &[String; 2]) -> Sender {
-    let mut sender = Sender::within(rig, A, "kept").by_parts(rig);
+    let mut sender = Sender::within(rig, A, "kept");
     sender.mutate(rig, from, Kind::Set, MutationOp::Remove(vec![b"1"]));
     sender.mutate(rig, to, Kind::Set, insert("1"));
     sender
@@ -255,7 +246,7 @@ fn a_durable_part_that_has_ended_without_its_sender_is_persisted_by_its_keys() {
 
 #[test]
 fn the_reader_of_a_durable_fence_persists_the_keys_of_its_transaction() {
-    let id = RequestId { sender: 9, number: 1, open_before: 0, is_retry: false };
+    let id = FENCE;
     let ((mut rig, keys), key) = (five_with_disks(), (NamespaceId::of("kept"), Bytes::from("a")));
     let mut sender = move_member(&mut rig, &keys);
     sender.transaction.set_fences([(key.clone(), id, Some(b"reply".to_vec()))].into_iter());

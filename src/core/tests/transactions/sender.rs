@@ -2,9 +2,10 @@
 
 use crate::id::NamespaceId;
 use crate::retry::may_retry;
+use crate::rng::Rng;
 use crate::testing::{self, CallResult, Rig};
 use crate::tests::schedules::MILLI;
-use crate::transaction::effect::Effect;
+use crate::time::Wall;
 use crate::transaction::step::{PartStep, Step};
 use crate::transaction::{
     Abort, Access, Call, CallError, Draft, Finishing, Host, Key, Limits, Resolved, Response, Transaction, Verdict,
@@ -19,7 +20,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 /// How long a commit may take, in milliseconds.
 const TIMEOUT_MS: u64 = 1_000;
@@ -29,7 +29,7 @@ type StepResult = Result<Response, CallError<Status>>;
 
 /// Steps that leave together.
 struct Batch {
-    calls: Vec<Call<usize>>,
+    calls: Vec<Call>,
     is_awaited: bool,
 }
 
@@ -37,53 +37,57 @@ struct Batch {
 #[derive(Default)]
 struct QueueHost {
     node: usize,
-    nodes: usize,
     namespace: &'static str,
     millis: Cell<u64>,
+    wall: Cell<Wall>,
     queue: RefCell<VecDeque<Batch>>,
     results: Cell<Option<Vec<StepResult>>>,
     sent: RefCell<Vec<String>>,
-    /// The result of `part_of` for each open key; `None` if the transaction takes locks.
-    parts: Option<BTreeMap<Key, u64>>,
+    /// The owners of each open key.
+    owners: BTreeMap<Key, Vec<usize>>,
     numbers: Option<Rc<RefCell<RequestNumbers>>>,
     finishing: RefCell<Option<Rc<Finishing>>>,
 }
 
 impl Host for QueueHost {
-    type Node = usize;
     type Error = Status;
 
     fn millis(&self) -> u64 {
         self.millis.get()
     }
 
-    fn other_nodes(&self, _: &Key) -> Vec<usize> {
-        (0..self.nodes).filter(|node| *node != self.node).collect()
+    fn wall(&self) -> Wall {
+        self.wall.get()
     }
 
-    fn own_node(&self, _: &Key) -> Option<usize> {
-        Some(self.node)
+    fn is_first_owner(&self, key: &Key) -> bool {
+        self.owners[key][0] == self.node
     }
 
-    fn part_of(&self, namespace: NamespaceId, key: &[u8], _: u8) -> Option<u64> {
-        self.parts.as_ref()?.get(&(namespace, Bytes::copy_from_slice(key))).copied()
+    fn part_of(&self, namespace: NamespaceId, key: &[u8], copies: u8) -> Option<u64> {
+        let owners = self.owners.get(&(namespace, Bytes::copy_from_slice(key)))?;
+        Some(if copies == 0 {
+            Rng::new(key.iter().map(|byte| u64::from(*byte)).sum()).next()
+        } else {
+            owners.iter().take(copies.into()).map(|owner| 1 << owner).sum()
+        })
     }
 
     fn request_numbers(&self) -> Rc<RefCell<RequestNumbers>> {
-        self.numbers.clone().expect("only a sender with parts needs them")
+        self.numbers.clone().expect("a sender has them")
     }
 
-    fn finish(&self, calls: Vec<Call<usize>>, finishing: Rc<Finishing>) {
+    fn finish(&self, calls: Vec<Call>, finishing: Rc<Finishing>) {
         self.finishing.replace(Some(finishing));
         self.send_unawaited(calls);
     }
 
-    async fn send(&self, calls: Vec<Call<usize>>) -> Vec<StepResult> {
+    async fn send(&self, calls: Vec<Call>) -> Vec<StepResult> {
         self.queue.borrow_mut().push_back(Batch { calls, is_awaited: true });
         std::future::poll_fn(|_| self.results.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
-    fn send_unawaited(&self, calls: Vec<Call<usize>>) {
+    fn send_unawaited(&self, calls: Vec<Call>) {
         self.queue.borrow_mut().push_back(Batch { calls, is_awaited: false });
     }
 
@@ -94,18 +98,16 @@ impl Host for QueueHost {
 
 impl QueueHost {
     /// Sends the steps at once, and repeats each one as a client would.
-    fn deliver(&self, rig: &mut Rig, calls: &[Call<usize>]) -> Vec<StepResult> {
-        let ask = |rig: &mut Rig, call: &Call<usize>| {
-            let node = call.node.unwrap_or(self.node);
-            let request = testing::Call::step(&call.key.1, &call.step).within(self.namespace);
+    fn deliver(&self, rig: &mut Rig, calls: &[Call]) -> Vec<StepResult> {
+        let ask = |rig: &mut Rig, call: &Call| {
             // As the gateway, which lets its node leave a silent owner early.
-            let request = if self.parts.is_some() { request.embedded() } else { request };
-            rig.is_running(node).then(|| rig.ask(node, &request))
+            let request = testing::Call::step(&call.key.1, &call.step).within(self.namespace).embedded();
+            rig.is_running(self.node).then(|| rig.ask(self.node, &request))
         };
         let tickets: Vec<_> = calls.iter().map(|call| ask(rig, call)).collect();
-        let result_of = |(call, mut ticket): (&Call<usize>, Option<testing::Ticket>)| loop {
+        let result_of = |(call, mut ticket): (&Call, Option<testing::Ticket>)| loop {
             let Some(asked) = ticket else {
-                return Err(CallError { error: Status::NotReady, maybe_applied: false, is_unreachable: true });
+                return Err(CallError { error: Status::NotReady, maybe_applied: false });
             };
             let CallResult { status, maybe_applied, value, worth, .. } = rig.wait(asked);
             if matches!(status, Status::Ok | Status::Conflict) {
@@ -114,7 +116,7 @@ impl QueueHost {
             }
             let is_repeated = may_retry(&Op::Transact { step: &call.step }, status, maybe_applied);
             if !is_repeated || rig.now().millis() >= call.deadline {
-                return Err(CallError { error: status, maybe_applied, is_unreachable: false });
+                return Err(CallError { error: status, maybe_applied });
             }
             rig.run_for(MILLI * 20);
             ticket = ask(rig, call);
@@ -131,8 +133,8 @@ pub(crate) fn at_once<T>(future: impl Future<Output = T>) -> T {
     result
 }
 
-/// A batch as text, such as "lock a b". The steps of a log name their nodes instead of keys.
-fn describe(calls: &[Call<usize>]) -> String {
+/// A batch as text, such as "lock a b".
+fn describe(calls: &[Call]) -> String {
     let name = match calls.first().and_then(|call| Step::decode(&call.step)) {
         Some(Step::Peek { .. }) => "peek",
         Some(Step::Read { .. }) => "read",
@@ -141,10 +143,7 @@ fn describe(calls: &[Call<usize>]) -> String {
         Some(Step::Apply { .. }) => "apply",
         Some(Step::Lock(_)) => "lock",
         Some(Step::Unlock(_)) => "unlock",
-        Some(Step::Write { effect: Effect::Part { is_last: false, .. }, .. }) => "part",
-        Some(Step::Write { .. }) => "write",
-        Some(Step::Log { .. }) => "log",
-        Some(Step::Forget(_)) => "forget",
+        Some(Step::Part(PartStep::Stage(_))) => "chunk",
         Some(Step::Part(PartStep::Prepare(part))) if part.role == Role::Primary => "primary",
         Some(Step::Part(PartStep::Prepare(_))) => "secondary",
         Some(Step::Part(PartStep::Finish { commits: true, .. })) => "finish",
@@ -152,11 +151,7 @@ fn describe(calls: &[Call<usize>]) -> String {
         Some(Step::Part(PartStep::Resolve { .. })) => "resolve",
         None => "nothing",
     };
-    let target = |call: &Call<usize>| match call.node {
-        Some(node) => format!(" {}", char::from(b'A' + u8::try_from(node).unwrap())),
-        None => format!(" {}", String::from_utf8_lossy(&call.key.1)),
-    };
-    calls.iter().map(target).fold(name.to_owned(), |text, target| text + &target)
+    calls.iter().fold(name.to_owned(), |text, call| format!("{text} {}", String::from_utf8_lossy(&call.key.1)))
 }
 
 /// One transaction, sent through one node, on the keys of one namespace.
@@ -172,27 +167,24 @@ impl Sender {
 
     pub(crate) fn within(rig: &mut Rig, node: usize, namespace: &'static str) -> Self {
         let transaction = Transaction::new(rig.wall(node), rig.rng.next(), 7);
-        Self { transaction, host: QueueHost { node, nodes: rig.nodes(), namespace, ..QueueHost::default() } }
+        let numbers = Some(Rc::new(RequestNumbers::new(rig.rng.next()).into()));
+        Self { transaction, host: QueueHost { node, namespace, numbers, ..QueueHost::default() } }
     }
 
     pub(crate) fn with_limits(self, limits: Limits) -> Self {
         Self { transaction: self.transaction.with_limits(limits), ..self }
     }
 
-    /// Lets the transaction commit by parts.
-    pub(crate) fn by_parts(mut self, rig: &mut Rig) -> Self {
-        self.host.parts = Some(BTreeMap::new());
-        self.host.numbers = Some(Rc::new(RequestNumbers::new(rig.rng.next()).into()));
+    /// Lets the transaction take locks, as after its conflicts.
+    pub(crate) fn with_locks(mut self) -> Self {
+        crate::transaction::tests::count_conflicts(&mut self.transaction);
         self
     }
 
     fn open(&mut self, rig: &mut Rig, key: &str, access: Access) -> Key {
         let QueueHost { node, namespace, .. } = self.host;
         let key = (NamespaceId::of(namespace), Bytes::copy_from_slice(key.as_bytes()));
-        if let Some(parts) = &mut self.host.parts {
-            let owners = rig.owners(&testing::Call::get(&key.1).within(namespace));
-            parts.insert(key.clone(), owners.iter().map(|owner| 1 << owner).sum());
-        }
+        self.host.owners.insert(key.clone(), rig.owners(&testing::Call::get(&key.1).within(namespace)));
         if let Some(step) = self.transaction.missing(&key, access) {
             let answer = rig.call(node, &testing::Call::step(&key.1, &step.encode()).within(namespace));
             assert_eq!(answer.status, Status::Ok, "{answer:?}");
@@ -267,7 +259,7 @@ impl Sender {
     pub(crate) fn resolve(&self, rig: &mut Rig, key: Key, id: RequestId) -> Resolved {
         let (ids, deadline, record) = ([(key, id)], rig.now().millis() + TIMEOUT_MS, Cell::new(None));
         let future = Box::pin(async {
-            record.set(resolve(&self.host, &ids, true, deadline).await.pop());
+            record.set(resolve(&self.host, &ids, deadline).await.pop());
             Ok(Verdict::Rerun)
         });
         let _ = Commit { host: &self.host, future, outcome: None }.finish(rig);
@@ -280,11 +272,6 @@ impl Sender {
         for batch in self.host.queue.take() {
             self.host.deliver(rig, &batch.calls);
         }
-    }
-
-    /// Repeats steps, which must succeed.
-    pub(crate) fn send_again(&self, rig: &mut Rig, calls: &[Call<usize>]) {
-        assert!(self.host.deliver(rig, calls).iter().all(|result| result.as_ref().is_ok_and(|it| !it.is_conflict)));
     }
 
     /// The batches that commits have sent since the last call.
@@ -302,11 +289,15 @@ pub(crate) struct Commit<'a> {
 
 impl Commit<'_> {
     /// The next batch as text; `None` at the end of the commit.
-    fn next_batch(&mut self, rig: &Rig) -> Option<String> {
-        if self.host.queue.borrow().is_empty() && self.outcome.is_none() {
+    fn next_batch(&mut self, rig: &mut Rig) -> Option<String> {
+        while self.host.queue.borrow().is_empty() && self.outcome.is_none() {
             self.host.millis.set(rig.now().millis());
-            if let Poll::Ready(outcome) = self.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                self.outcome = Some(outcome);
+            self.host.wall.set(rig.wall(self.host.node));
+            match self.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(outcome) => self.outcome = Some(outcome),
+                // It sleeps.
+                Poll::Pending if self.host.queue.borrow().is_empty() => rig.run_for(MILLI),
+                Poll::Pending => {}
             }
         }
         self.host.queue.borrow().front().map(|batch| describe(&batch.calls))
@@ -326,26 +317,13 @@ impl Commit<'_> {
     /// Runs until the text of the next batch begins with `prefix`. That batch is not sent yet.
     #[track_caller]
     pub(crate) fn run_until(&mut self, rig: &mut Rig, prefix: &str) {
-        while !self.next_batch(rig).expect("the commit ended before that batch").starts_with(prefix) {
+        while let Some(batch) = self.next_batch(rig) {
+            if batch.starts_with(prefix) {
+                return;
+            }
             self.send_batch(rig);
         }
-    }
-
-    /// The steps of the batch at which `run_until` has stopped.
-    pub(crate) fn next_steps(&self) -> Vec<Call<usize>> {
-        self.host.queue.borrow()[0].calls.clone()
-    }
-
-    /// Lets time pass while the next batch is held up. Later batches pass it.
-    pub(crate) fn stall(&mut self, rig: &mut Rig, time: Duration) {
-        let (held, end) = (self.host.queue.take(), rig.now() + time);
-        while rig.now() < end {
-            while self.next_batch(rig).is_some() {
-                self.send_batch(rig);
-            }
-            rig.run_for(Duration::from_millis(10));
-        }
-        self.host.queue.replace(held);
+        panic!("the commit has ended as {:?}, after {:?}", self.outcome, self.host.sent);
     }
 
     /// Sends only the first step of the next batch, and dies.

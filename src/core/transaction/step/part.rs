@@ -3,26 +3,27 @@
 //! Each goes to any owner of its part's first key. The status `Ok` means that the part has its quorum, or that the
 //! transaction has committed. `Conflict` has a [`PartRefusal`].
 
-use super::{KeyState, Revision, Writer, flag, revision};
-use crate::id::{NamespaceId, PartitionId};
+use super::{KeyState, Revision, ScriptTimes, Writer, flag, holder, revision};
+use crate::id::{NamespaceId, PartitionId, TransactionId};
 use crate::rng::Rng;
 use crate::transaction::effect::Effect;
 use crate::value::Hlc;
 use crate::value::crdt::Reader;
 use crate::value::mutation::put;
-use crate::wire::commit::{RequestId, Role};
+use crate::wire::commit::{PrimaryPart, RequestId, Role};
 
 pub(super) const PREPARE: u8 = 12;
 pub(super) const FINISH: u8 = 13;
 pub(super) const RESOLVE: u8 = 14;
+pub(super) const STAGE: u8 = 16;
 
 /// Keys with the same result have the same owners and shards, so one attempt can commit them. `owners` has the member
-/// index and the number of shards of each owner of the key's partition.
+/// index and the number of shards of each owner of the key's partition. Without owners, each partition is a part.
 pub fn part_of(partition: PartitionId, owners: impl Iterator<Item = (u16, u16)>) -> u64 {
     let hash = |(member, shards): (u16, u16)| {
         Rng::new(u64::from(member) << 16 | u64::from(partition.0 % shards.max(1))).next()
     };
-    owners.map(hash).fold(0, u64::wrapping_add)
+    owners.map(hash).reduce(u64::wrapping_add).unwrap_or(partition.0.into())
 }
 
 /// See the module.
@@ -30,6 +31,8 @@ pub fn part_of(partition: PartitionId, owners: impl Iterator<Item = (u16, u16)>)
 pub enum PartStep<'a> {
     /// Has the owners vote on a part. A primary part commits with that.
     Prepare(PartRequest<'a>),
+    /// Has the owners apply a chunk of a long delta, but not its last one. The part has one key, and gets no intent.
+    Stage(PartRequest<'a>),
     /// Ends a secondary part. After a commit, `Ok` means that a quorum has stored its effects.
     Finish {
         /// The transaction.
@@ -37,12 +40,12 @@ pub enum PartStep<'a> {
         /// The outcome of its primary part.
         commits: bool,
     },
-    /// Returns the record of a primary part or of a fence, and writes one if there is none.
+    /// Returns the record of a primary part or of a fence, and writes `Aborted` if there is none.
     Resolve {
         /// The transaction, or the fence.
         id: RequestId,
-        /// The new record is `Aborted`, and otherwise `Unrecorded`.
-        aborts: bool,
+        /// As in the request of that part.
+        lowered: u8,
     },
 }
 
@@ -57,6 +60,12 @@ pub struct PartRequest<'a> {
     pub is_whole: bool,
     /// The flush timestamp under which all parts must get their versions. Otherwise a flush could cover only some.
     pub flushed: Hlc,
+    /// The transaction and the lease of its locks, if it holds any.
+    pub holder: Option<(TransactionId, u32)>,
+    /// See `Grant::lowered`.
+    pub lowered: u8,
+    /// A later time of an earlier writer is a conflict.
+    pub times: Option<ScriptTimes>,
     /// Encoded [`Fence`]s.
     pub fences: &'a [u8],
     /// Encoded [`PartKey`]s.
@@ -78,12 +87,11 @@ pub struct Fence<'a> {
 /// What the owners remember of a transaction, or of a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartRecord<'a> {
-    /// It has committed. A fence has the keys that may not be on disk yet, and the reply of its request.
+    /// It has committed. A fence has the keys that may not be on disk yet, and the reply of its request if that
+    /// is short.
     Committed(&'a [u8]),
     /// It will never commit.
     Aborted,
-    /// The request of a fence may commit, and no record will tell.
-    Unrecorded,
 }
 
 /// One key of a part.
@@ -105,14 +113,12 @@ pub struct PartKey<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "it lives only until it is encoded or matched")]
 pub enum PartRefusal<'a> {
-    /// A key has changed, or has another intent. The state has only the node's time and rules.
+    /// A key has changed, or has another intent. The state has only the node's times and rules.
     Conflict(KeyState<'a>),
-    /// The transaction is aborted, or these owners cannot commit it by parts.
+    /// The transaction is aborted, or these owners cannot commit this part now.
     Declined,
     /// The owners have dropped the record of the transaction.
     Forgotten,
-    /// See `PartRecord::Unrecorded`.
-    Unrecorded,
     /// The fence with this id has a record already.
     Fenced(RequestId),
 }
@@ -126,41 +132,64 @@ fn id(rest: &mut Reader<'_>) -> Option<RequestId> {
 impl<'a> PartStep<'a> {
     /// The transaction.
     pub fn id(&self) -> RequestId {
-        let (Self::Prepare(PartRequest { id, .. }) | Self::Finish { id, .. } | Self::Resolve { id, .. }) = *self;
-        id
+        match *self {
+            Self::Prepare(request) | Self::Stage(request) => request.id,
+            Self::Finish { id, .. } | Self::Resolve { id, .. } => id,
+        }
+    }
+
+    /// Whether it is about a secondary part.
+    pub fn is_secondary(&self) -> bool {
+        matches!(self, Self::Prepare(PartRequest { role: Role::Secondary(_), .. }) | Self::Finish { .. })
     }
 
     pub(super) fn encode<'w>(&self, out: &'w mut Writer) -> &'w mut Writer {
         match *self {
-            Self::Prepare(PartRequest { id, role, is_whole, flushed, fences, keys }) => {
-                out.u8(PREPARE).raw(&id.encode()).u8(is_whole).u64(flushed.0).u8(role != Role::Primary);
-                if let Role::Secondary(namespace, key) = role {
-                    put(&mut out.u32(namespace.0).0, key);
-                }
-                put(&mut out.0, fences);
-                out.raw(keys)
-            }
+            Self::Prepare(ref request) => request.encode(out.u8(PREPARE)),
+            Self::Stage(ref request) => request.encode(out.u8(STAGE)),
             Self::Finish { id, commits } => out.u8(FINISH).raw(&id.encode()).u8(commits),
-            Self::Resolve { id, aborts } => out.u8(RESOLVE).raw(&id.encode()).u8(aborts),
+            Self::Resolve { id, lowered } => out.u8(RESOLVE).raw(&id.encode()).u8(lowered),
         }
     }
 
     pub(super) fn decode(tag: u8, rest: &mut Reader<'a>) -> Option<Self> {
-        let id = id(rest)?;
         Some(match tag {
-            FINISH => Self::Finish { id, commits: flag(rest)? },
-            RESOLVE => Self::Resolve { id, aborts: flag(rest)? },
-            _ => {
-                let (is_whole, flushed) = (flag(rest)?, Hlc(rest.u64()?));
-                let role =
-                    if flag(rest)? { Role::Secondary(NamespaceId(rest.u32()?), rest.bytes()?) } else { Role::Primary };
-                Self::Prepare(PartRequest { id, role, is_whole, flushed, fences: rest.bytes()?, keys: rest.0 })
-            }
+            FINISH => Self::Finish { id: id(rest)?, commits: flag(rest)? },
+            RESOLVE => Self::Resolve { id: id(rest)?, lowered: rest.u8()? },
+            STAGE => Self::Stage(PartRequest::decode(rest)?),
+            _ => Self::Prepare(PartRequest::decode(rest)?),
         })
     }
 }
 
 impl<'a> PartRequest<'a> {
+    fn encode<'w>(&self, out: &'w mut Writer) -> &'w mut Writer {
+        let Self { id, role, is_whole, flushed, holder, lowered, times, fences, keys } = *self;
+        out.raw(&id.encode()).u8(is_whole).u64(flushed.0).u8(lowered).u8(role != Role::Primary);
+        if let Role::Secondary(PrimaryPart { namespace, key, lowered, delay_ms }) = role {
+            put(&mut out.u32(namespace.0).u8(lowered).u32(delay_ms).0, key);
+        }
+        out.u8(holder.is_some());
+        if let Some((holder, lease_ms)) = holder {
+            out.holder(holder).u32(lease_ms);
+        }
+        put(&mut out.u8(times.is_some()).times(times).0, fences);
+        out.raw(keys)
+    }
+
+    fn decode(rest: &mut Reader<'a>) -> Option<Self> {
+        let (id, is_whole, flushed, lowered) = (id(rest)?, flag(rest)?, Hlc(rest.u64()?), rest.u8()?);
+        let role = if flag(rest)? {
+            let (namespace, lowered, delay_ms) = (NamespaceId(rest.u32()?), rest.u8()?, rest.u32()?);
+            Role::Secondary(PrimaryPart { namespace, key: rest.bytes()?, lowered, delay_ms })
+        } else {
+            Role::Primary
+        };
+        let holder = if flag(rest)? { Some((holder(rest)?, rest.u32()?)) } else { None };
+        let times = if flag(rest)? { Some(ScriptTimes { first: rest.u64()?, last: rest.u64()? }) } else { None };
+        Some(Self { id, role, is_whole, flushed, holder, lowered, times, fences: rest.bytes()?, keys: rest.0 })
+    }
+
     /// Its fences, up to the first that is cut off.
     pub fn fences(&self) -> impl Iterator<Item = Fence<'a>> + use<'a> {
         let mut rest = Reader(self.fences);
@@ -209,9 +238,8 @@ impl<'a> PartKey<'a> {
             effect => Some(Effect::decode(&mut Reader(effect))?),
         };
         let is_valid = match effect {
-            Some(Effect::Put { .. } | Effect::Delete | Effect::Delta(_)) => true,
+            Some(Effect::Put { .. } | Effect::Delete | Effect::Delta(_) | Effect::Chunk { .. }) => true,
             Some(Effect::Touch { .. }) | None => base.is_some(),
-            Some(Effect::Part { .. }) => false,
         };
         is_valid.then_some(Self { key, base, is_confirmed, floor, effect })
     }
@@ -232,7 +260,6 @@ impl<'a> PartRecord<'a> {
         match self {
             Self::Aborted => vec![0],
             Self::Committed(reply) => [&[1], *reply].concat(),
-            Self::Unrecorded => vec![2],
         }
     }
 
@@ -240,8 +267,7 @@ impl<'a> PartRecord<'a> {
     pub fn decode(reply: &'a [u8]) -> Option<Self> {
         Some(match reply.split_first()? {
             (0, _) => Self::Aborted,
-            (1, reply) => Self::Committed(reply),
-            _ => Self::Unrecorded,
+            (_, reply) => Self::Committed(reply),
         })
     }
 }
@@ -252,9 +278,8 @@ impl<'a> PartRefusal<'a> {
         match self {
             Self::Declined => vec![0],
             Self::Forgotten => vec![1],
-            Self::Unrecorded => vec![2],
-            Self::Fenced(id) => [&[3], &id.encode()[..]].concat(),
-            Self::Conflict(state) => [vec![4], state.encode()].concat(),
+            Self::Fenced(id) => [&[2], &id.encode()[..]].concat(),
+            Self::Conflict(state) => [vec![3], state.encode()].concat(),
         }
     }
 
@@ -263,8 +288,7 @@ impl<'a> PartRefusal<'a> {
         Some(match value.split_first()? {
             (0, _) => Self::Declined,
             (1, _) => Self::Forgotten,
-            (2, _) => Self::Unrecorded,
-            (3, rest) => Self::Fenced(RequestId::decode(rest)?.0),
+            (2, rest) => Self::Fenced(RequestId::decode(rest)?.0),
             (_, rest) => Self::Conflict(KeyState::decode(rest)?),
         })
     }

@@ -1,70 +1,54 @@
-//! Steps, replies, logs and deltas survive their encoding, and truncated ones are rejected.
+//! Steps, replies and deltas survive their encoding, and truncated ones are rejected.
 
-use super::born;
 use crate::id::{ActorId, NamespaceId, TransactionId};
 use crate::time::Wall;
 use crate::transaction::effect::Effect;
 use crate::transaction::step::{
-    self, KeyState, LockRequest, LoggedWrite, Reservation, Revision, Rules, ScriptTimes, Step, Urgency,
+    self, Grant, KeyState, LockRequest, PartKey, PartRequest, PartStep, Revision, Rules, ScriptTimes, Step,
 };
 use crate::value::{Delta, Hlc, Kind, Mutation, MutationOp, Start, Version};
+use crate::wire::commit::{PrimaryPart, RequestId, Role};
 
-const ID: TransactionId = TransactionId { born: Wall(1), nonce: u64::MAX, round: 3 };
-const REVISION: Revision = Revision { version: version(4), is_live: true };
-const RESERVATION: Reservation = Reservation {
-    base: version(5),
-    at: version(6),
-    run: Some((version(7), version(8))),
-    forgotten: version(9),
-    is_refill: false,
-};
-
-const fn version(number: u64) -> Version {
-    Version { hlc: Hlc(number << 20), actor: ActorId(number) }
-}
+const ID: TransactionId = TransactionId { born: Wall(1), nonce: u64::MAX };
+const REVISION: Revision = Revision { version: Version { hlc: Hlc(4 << 20), actor: ActorId(4) }, is_live: true };
+const TIMES: Option<ScriptTimes> = Some(ScriptTimes { first: 1, last: 2 });
+const TOUCH: Effect<'_> = Effect::Touch { expires_at: Some(Wall(7)) };
+const CHUNK: Effect<'_> = Effect::Chunk { index: 3, is_last: true, delta: b"delta" };
+const EFFECTS: [Effect<'_>; 4] = [
+    Effect::Put { value: b"value", expires_at: Some(Wall(7)) },
+    Effect::Put { value: b"", expires_at: None },
+    Effect::Delete,
+    Effect::Delta(b"delta"),
+];
 
 /// Each step, with the length of the payload at its end. The frame delimits that payload, not the step.
 fn steps() -> Vec<(Step<'static>, usize)> {
-    let lock = LockRequest {
-        id: ID,
-        lease_ms: 2,
-        known: Some(REVISION),
-        may_wait: true,
-        floor: Hlc(3),
-        bytes: 4,
-        growth: 5,
-        times: None,
-    };
+    let (lock, id) = (
+        LockRequest { id: ID, lease_ms: 2, known: Some(REVISION) },
+        RequestId { sender: 9, number: 1, open_before: 0, began: Wall(2), is_retry: false },
+    );
+    let (role, flushed, keys) = (Role::Primary, Hlc(3), b"keys");
+    let primary =
+        PartRequest { id, role, is_whole: true, flushed, holder: None, lowered: 0, times: None, fences: b"", keys };
+    let role = Role::Secondary(PrimaryPart { namespace: NamespaceId(4), key: &b"key"[..], lowered: 1, delay_ms: 5 });
+    let secondary = PartRequest { role, holder: Some((ID, 6)), lowered: 2, times: TIMES, fences: b"fences", ..primary };
     let mut steps = vec![
         (Step::Peek { wants_value: true }, 0),
         (Step::Peek { wants_value: false }, 0),
         (Step::Read { known: REVISION, times: None }, 0),
         (Step::Read { known: Revision::default(), times: None }, 0),
         (Step::Lock(lock), 0),
-        (Step::Lock(LockRequest { known: None, may_wait: false, ..lock }), 0),
+        (Step::Lock(LockRequest { known: None, ..lock }), 0),
         (Step::Unlock(ID), 0),
-        (Step::Log { id: ID, part: 1, parts: 2, replay_after_ms: 3, writes: b"writes" }, 6),
-        (Step::Forget(born(8)), 0),
+        (Step::Part(PartStep::Prepare(primary)), keys.len()),
+        (Step::Part(PartStep::Prepare(secondary)), keys.len()),
+        (Step::Part(PartStep::Stage(secondary)), keys.len()),
+        (Step::Part(PartStep::Finish { id, commits: true }), 0),
+        (Step::Part(PartStep::Resolve { id, lowered: 1 }), 0),
     ];
-    let effects = [
-        Effect::Put { value: b"value", expires_at: Some(Wall(7)) },
-        Effect::Put { value: b"", expires_at: None },
-        Effect::Delete,
-        Effect::Delta(b"delta"),
-    ];
-    for effect in effects {
-        let with_effect = [
-            Step::Apply { base: Some(REVISION), floor: Hlc(2), times: None, effect },
-            Step::Apply { base: None, floor: Hlc(0), times: None, effect },
-            Step::Write { id: ID, reservation: RESERVATION, effect, urgency: Urgency::Normal },
-            Step::Write {
-                id: ID,
-                reservation: Reservation { run: None, is_refill: true, ..RESERVATION },
-                effect,
-                urgency: Urgency::LastChance,
-            },
-        ];
-        steps.extend(with_effect.map(|step| (step, effect.bytes())));
+    for effect in EFFECTS {
+        let apply = |base| (Step::Apply { base, floor: Hlc(2), times: None, effect }, effect.bytes());
+        steps.extend([Some(REVISION), None].map(apply));
     }
     steps
 }
@@ -82,34 +66,35 @@ fn steps_round_trip_and_truncated_ones_are_rejected() {
 }
 
 #[test]
-fn the_steps_of_long_effects_round_trip() {
-    let (times, touch) = (Some(ScriptTimes { first: 1, last: 2 }), Effect::Touch { expires_at: Some(Wall(7)) });
-    let lock =
-        LockRequest { id: ID, lease_ms: 2, known: None, may_wait: true, floor: Hlc(3), bytes: 4, growth: 5, times };
-    let write = |effect| Step::Write { id: ID, reservation: RESERVATION, effect, urgency: Urgency::Normal };
-    let (apply, part) = (
-        |base, effect| Step::Apply { base, floor: Hlc(0), times, effect },
-        Effect::Part { index: 3, is_last: true, delta: b"delta" },
-    );
-    let (read, applies) =
-        (Step::Read { known: REVISION, times }, [apply(None, Effect::Delete), apply(Some(REVISION), touch)]);
-    for step in [read, Step::Lock(lock), write(touch), write(part)].into_iter().chain(applies) {
+fn steps_with_the_times_of_scripts_round_trip() {
+    let apply = |base, effect| Step::Apply { base, floor: Hlc(0), times: TIMES, effect };
+    let applies = [apply(None, Effect::Delete), apply(Some(REVISION), TOUCH)];
+    for step in applies.into_iter().chain([Step::Read { known: REVISION, times: TIMES }]) {
         assert_eq!(Step::decode(&step.encode()), Some(step));
         assert_eq!(step::is_repeatable(&step.encode()), !applies.contains(&step));
     }
-    assert_eq!(
-        [apply(None, touch), apply(Some(REVISION), part)].map(|step| Step::decode(&step.encode()).is_none()),
-        [true; 2]
-    );
+    for step in [apply(None, TOUCH), apply(Some(REVISION), CHUNK)] {
+        assert_eq!(Step::decode(&step.encode()), None);
+    }
 }
 
 #[test]
-fn only_an_apply_that_depends_on_the_value_is_not_repeatable() {
+fn the_keys_of_a_part_round_trip_and_a_cut_one_is_malformed() {
+    let read = PartKey { key: b"key", base: Some(REVISION), is_confirmed: true, floor: Hlc(2), effect: None };
+    let written = EFFECTS.into_iter().chain([TOUCH, CHUNK]).map(|effect| PartKey { effect: Some(effect), ..read });
+    let (keys, mut bytes) = (Vec::from_iter(written.chain([read])), Vec::new());
+    keys.iter().for_each(|key| key.encode(&mut bytes));
+    assert_eq!(PartKey::all(&bytes).collect::<Option<Vec<_>>>(), Some(keys));
+    assert_eq!(PartKey::all(&bytes[..bytes.len() - 1]).last(), Some(None));
+}
+
+#[test]
+fn only_a_step_that_depends_on_a_value_is_not_repeatable() {
     for (step, _) in steps() {
         let is_edit = matches!(step, Step::Apply { base: Some(_), .. } | Step::Apply { effect: Effect::Delta(_), .. });
-        let bytes = step.encode();
-        assert_eq!(step::is_repeatable(&bytes), !is_edit, "{step:?}");
-        assert_eq!(step::writes(&bytes), matches!(step, Step::Apply { .. } | Step::Write { .. }), "{step:?}");
+        let (bytes, is_part) = (step.encode(), matches!(step, Step::Part(PartStep::Prepare(_))));
+        assert_eq!(step::is_repeatable(&bytes), !is_edit && !is_part, "{step:?}");
+        assert_eq!(step::writes(&bytes), matches!(step, Step::Apply { .. }) || is_part, "{step:?}");
     }
 }
 
@@ -134,12 +119,13 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         flushed: Hlc(4),
         large_from: 5,
         part_copies: 7,
+        is_layout_changing: true,
     };
     let bare = KeyState {
         now: Wall(5),
         rules,
         revision: None,
-        reservation: None,
+        grant: None,
         expires_at: None,
         value: None,
         may_be_evicted: false,
@@ -147,7 +133,7 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
     };
     let full = KeyState {
         revision: Some(REVISION),
-        reservation: Some(RESERVATION),
+        grant: Some(Grant { lowered: 1, is_divergent: true }),
         expires_at: Some(Wall(6)),
         value: Some(b"value"),
         ..bare
@@ -164,21 +150,6 @@ fn key_states_round_trip_and_truncated_ones_are_rejected() {
         for length in 0..bytes.len() - state.value.map_or(0, <[u8]>::len) {
             assert_eq!(KeyState::decode(&bytes[..length]), None, "{length} bytes");
         }
-    }
-}
-
-#[test]
-fn a_truncated_log_gives_only_its_whole_writes() {
-    let writes = [
-        LoggedWrite { namespace: NamespaceId(1), key: b"key", step: b"step" },
-        LoggedWrite { namespace: NamespaceId(2), key: b"", step: b"another" },
-    ];
-    let mut part = Vec::new();
-    writes.iter().for_each(|write| write.encode(&mut part));
-    assert_eq!(part.len(), writes[0].encoded_len() + writes[1].encoded_len());
-    for length in 0..=part.len() {
-        let whole = usize::from(length >= writes[0].encoded_len()) + usize::from(length == part.len());
-        assert_eq!(LoggedWrite::all(&part[..length]).collect::<Vec<_>>(), writes[..whole]);
     }
 }
 
@@ -209,21 +180,5 @@ fn deltas_round_trip_and_a_cut_inside_a_field_is_rejected() {
             let expected = prefixes.iter().find(|prefix| prefix.encode().len() == length);
             assert_eq!(Mutation::decode(&bytes[..length]).as_ref(), expected, "{length} bytes");
         }
-    }
-}
-
-#[test]
-fn an_effect_with_unsorted_names_or_another_operation_is_malformed() {
-    let malformed = [
-        delta(Start::Create, &[(b"b", None), (b"a", None)]),
-        delta(Start::Create, &[(b"a", None), (b"a", None)]),
-        Mutation { kind: Kind::Counter, change: MutationOp::Add(1) },
-    ];
-    for mutation in malformed {
-        assert_eq!(
-            Effect::Delta(&mutation.encode()).resolve(&RESERVATION, None, Version::ZERO, None),
-            None,
-            "{mutation:?}"
-        );
     }
 }

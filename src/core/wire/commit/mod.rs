@@ -4,8 +4,8 @@
 mod prepare;
 mod records;
 
-pub use prepare::{KeyChange, Prepare, Role};
-pub use records::{ReplyRecord, RequestId, RequestNumbers};
+pub use prepare::{Chunk, KeyChange, PartTerms, Prepare, PrimaryPart, Role};
+pub use records::{RECORD_KEPT_FOR, ReplyRecord, RequestId, RequestNumbers};
 
 use super::frame::{DecodeError, Decoder, Encoder, FrameType};
 use crate::id::NamespaceId;

@@ -1,11 +1,11 @@
 //! The request for a vote. Its frame is followed by one frame for each key, so a proposer copies each value once.
 
 use super::{AttemptId, PREPARE, pack, start, unpack};
-use crate::id::{KeyHash, NamespaceId};
+use crate::id::{KeyHash, NamespaceId, TransactionId};
 use crate::ring::LayoutName;
 use crate::value::{Entry, Version};
 use crate::wire::frame::{DecodeError, Decoder, ENTRY_FIELDS, Encoder, FrameType};
-use crate::wire::peer::{HEADER_FIELDS, Header, KeyRef, decode_header, encode_header};
+use crate::wire::peer::{HEADER_FIELDS, Header, KeyRef, decode_header, decode_holder, encode_header, encode_holder};
 use bytes::BytesMut;
 
 /// What an attempt stands for. `Key` holds the name of a key.
@@ -15,8 +15,21 @@ pub enum Role<Key> {
     Edit,
     /// The part of a transaction whose outcome is that of the transaction.
     Primary,
-    /// Another part, with the namespace and the first key of the primary one.
-    Secondary(NamespaceId, Key),
+    /// Another part.
+    Secondary(PrimaryPart<Key>),
+}
+
+/// Where and when the voters of a secondary part ask for its outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrimaryPart<Key> {
+    /// The namespace of the primary part.
+    pub namespace: NamespaceId,
+    /// Its first key.
+    pub key: Key,
+    /// Its lowered quorum; 0 if it has the usual one.
+    pub lowered: u8,
+    /// The time that the sender needs for the other parts, beyond that of a small transaction.
+    pub delay_ms: u32,
 }
 
 impl<Key> Role<Key> {
@@ -30,9 +43,38 @@ impl<Key> Role<Key> {
         match self {
             Self::Edit => Role::Edit,
             Self::Primary => Role::Primary,
-            Self::Secondary(namespace, key) => Role::Secondary(namespace, convert(key)),
+            Self::Secondary(PrimaryPart { namespace, key, lowered, delay_ms }) => {
+                Role::Secondary(PrimaryPart { namespace, key: convert(key), lowered, delay_ms })
+            }
         }
     }
+}
+
+/// The fields of a `Prepare` that few parts need, and no edit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PartTerms {
+    /// The transaction, if it holds locks.
+    pub holder: Option<TransactionId>,
+    /// The last answer that its scripts got to `TIME`, in microseconds; 0 without one.
+    pub script_time: u64,
+    /// Too few owners are ready, so the others vote too.
+    pub is_lowered: bool,
+}
+
+/// A piece of a long delta. Each voter applies the chunks of a key to a snapshot, and the last one stands for the
+/// result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Chunk<'a> {
+    /// The version of the delta's mutation.
+    pub at: Version,
+    /// The number of earlier chunks.
+    pub index: u32,
+    /// The voter keeps the snapshot so long for the next chunk.
+    pub lease_ms: u32,
+    /// In the first chunk: the header with which the snapshot begins.
+    pub header: &'a [u8],
+    /// An encoded `Mutation` whose operation is a `Delta`.
+    pub delta: &'a [u8],
 }
 
 /// The request for a vote.
@@ -50,7 +92,9 @@ pub struct Prepare<'a> {
     pub older_layout: Option<(LayoutName, bool)>,
     /// The yes votes that each layout needs, if it has so many owners.
     pub quorum: u8,
-    /// See `ReplyRecord::all`. Without records and effects, the voter only checks the bases.
+    /// See [`PartTerms`].
+    pub terms: PartTerms,
+    /// See `ReplyRecord::all`. Without records and effects, the voter places no intent.
     pub records: &'a [u8],
     /// Encoded [`KeyChange`]s.
     pub keys: &'a [u8],
@@ -71,41 +115,55 @@ pub struct KeyChange<'a> {
     pub effect: Option<Entry<'a>>,
     /// The effect has a patch of the base in place of its value.
     pub is_patch: bool,
+    /// The next chunk of a long delta. Only the last one comes with the effect.
+    pub chunk: Option<Chunk<'a>>,
 }
 
 impl<'a> Prepare<'a> {
     pub(super) fn encode(&self, attempt: AttemptId, out: &mut BytesMut) {
         let (older, reads_older) = self.older_layout.unzip();
-        let (primary, key) = match self.role {
-            Role::Secondary(namespace, key) => (Some(namespace), key),
-            Role::Edit | Role::Primary => (None, &[][..]),
-        };
-        let fields = HEADER_FIELDS + 3 + 2 * u32::from(older.is_some()) + u32::from(primary.is_some());
-        let flags = [older.is_some(), reads_older == Some(true), self.role.is_part(), primary.is_some()];
-        let encoder = &mut start(out, attempt, PREPARE, fields);
+        let primary = if let Role::Secondary(primary) = self.role { Some(primary) } else { None };
+        let PartTerms { holder, script_time, is_lowered } = self.terms;
+        let [has_older, is_secondary, has_holder] = [older.is_some(), primary.is_some(), holder.is_some()];
+        let (reads_older, has_time) = (reads_older == Some(true), script_time > 0);
+        let optional = 2 * u32::from(has_older) + 3 * u32::from(is_secondary) + 2 * u32::from(has_holder);
+        let flags = [has_older, reads_older, self.role.is_part(), is_secondary, has_holder, has_time, is_lowered];
+        let encoder = &mut start(out, attempt, PREPARE, HEADER_FIELDS + 3 + optional + u32::from(has_time));
+        let key = primary.map_or(&[][..], |primary| primary.key);
         encode_header(encoder, &self.header, &KeyRef { namespace: self.namespace, hash: self.hash, key });
         encoder.uint(pack(flags)).uint(self.quorum.into()).bytes(self.records);
         if let Some(older) = older {
             encoder.uint(older.epoch).fixed(older.hash);
         }
-        if let Some(primary) = primary {
-            encoder.uint(primary.0.into());
+        if let Some(PrimaryPart { namespace, lowered, delay_ms, .. }) = primary {
+            encoder.uint(namespace.0.into()).uint(lowered.into()).uint(delay_ms.into());
+        }
+        if let Some(holder) = holder {
+            encode_holder(encoder, holder);
+        }
+        if has_time {
+            encoder.uint(script_time);
         }
         out.extend_from_slice(self.keys);
     }
 
     pub(super) fn decode(fields: &mut Decoder<'a>) -> Result<Self, DecodeError> {
         let (header, KeyRef { namespace, hash, key }) = decode_header(fields)?;
-        let [has_older, reads_older, is_part, is_secondary] = unpack(fields.uint()?);
+        let [has_older, reads_older, is_part, is_secondary, has_holder, has_time, is_lowered] = unpack(fields.uint()?);
         let (quorum, records) = (fields.small()?, fields.bytes()?);
         let older = if has_older { Some(LayoutName { epoch: fields.uint()?, hash: fields.uint()? }) } else { None };
         let role = match (is_part, is_secondary) {
             (false, _) => Role::Edit,
             (true, false) => Role::Primary,
-            (true, true) => Role::Secondary(NamespaceId(fields.small()?), key),
+            (true, true) => {
+                let (namespace, lowered, delay_ms) = (NamespaceId(fields.small()?), fields.small()?, fields.small()?);
+                Role::Secondary(PrimaryPart { namespace, key, lowered, delay_ms })
+            }
         };
+        let holder = if has_holder { Some(decode_holder(fields)?) } else { None };
+        let terms = PartTerms { holder, script_time: if has_time { fields.uint()? } else { 0 }, is_lowered };
         let older_layout = older.map(|older| (older, reads_older));
-        Ok(Self { header, namespace, hash, role, older_layout, quorum, records, keys: fields.unread() })
+        Ok(Self { header, namespace, hash, role, older_layout, quorum, terms, records, keys: fields.unread() })
     }
 
     /// Its keys. The list ends after an error.
@@ -124,8 +182,9 @@ impl<'a> KeyChange<'a> {
     /// Appends it to an encoded `Prepare`.
     pub fn encode(&self, out: &mut BytesMut) {
         let (has_effect, has_known) = (self.effect.is_some(), self.known != self.base);
-        let fields = 4 + 2 * u32::from(has_known) + ENTRY_FIELDS * u32::from(has_effect);
-        let flags = pack([self.has_read, has_effect, self.is_patch, has_known]);
+        let has_chunk = self.chunk.is_some();
+        let fields = 4 + 2 * u32::from(has_known) + ENTRY_FIELDS * u32::from(has_effect) + 6 * u32::from(has_chunk);
+        let flags = pack([self.has_read, has_effect, self.is_patch, has_known, has_chunk]);
         let encoder = &mut Encoder::start(out, FrameType::Commit, flags, fields);
         encoder.fixed(self.key.hash.0).bytes(self.key.key).version(self.base);
         if has_known {
@@ -134,15 +193,24 @@ impl<'a> KeyChange<'a> {
         if let Some(effect) = &self.effect {
             encoder.entry(effect);
         }
+        if let Some(Chunk { at, index, lease_ms, header, delta }) = self.chunk {
+            encoder.version(at).uint(index.into()).uint(lease_ms.into()).bytes(header).bytes(delta);
+        }
     }
 
     #[inline]
     fn decode(namespace: NamespaceId, flags: u64, fields: &mut Decoder<'a>) -> Result<Self, DecodeError> {
-        let [has_read, has_effect, is_patch, has_known] = unpack(flags);
+        let [has_read, has_effect, is_patch, has_known, has_chunk] = unpack(flags);
         let (key, base) =
             (KeyRef { namespace, hash: KeyHash(fields.uint()?), key: fields.bytes()? }, fields.version()?);
         let known = if has_known { fields.version()? } else { base };
         let effect = if has_effect { Some(fields.entry()?) } else { None };
-        Ok(Self { key, base, known, has_read, effect, is_patch })
+        let chunk = if has_chunk {
+            let (at, index, lease_ms) = (fields.version()?, fields.small()?, fields.small()?);
+            Some(Chunk { at, index, lease_ms, header: fields.bytes()?, delta: fields.bytes()? })
+        } else {
+            None
+        };
+        Ok(Self { key, base, known, has_read, effect, is_patch, chunk })
     }
 }

@@ -2,10 +2,15 @@
 
 use crate::id::KeyHash;
 use crate::rng::Rng;
+use crate::time::Wall;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A voter keeps the records of a sender for this long after its last request.
+pub const RECORD_KEPT_FOR: Duration = Duration::from_mins(10);
 
 /// Names a request in all its attempts. A voter keeps the reply of a committed one, so it takes effect once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestId {
     /// A random number of the shard or client that retries it.
     pub sender: u64,
@@ -13,13 +18,15 @@ pub struct RequestId {
     pub number: u64,
     /// The sender's oldest open request has a number that is lower by this. It wants no reply for older ones.
     pub open_before: u32,
+    /// The mesh time of its first attempt. A voter that has started since may have lost its record.
+    pub began: Wall,
     /// An earlier attempt may still run.
     pub is_retry: bool,
 }
 
 impl RequestId {
     /// The bytes of its encoding.
-    pub const BYTES: usize = 21;
+    pub const BYTES: usize = 29;
 
     /// Whether both name the same request.
     pub fn is_same(&self, other: &Self) -> bool {
@@ -32,9 +39,11 @@ impl RequestId {
     }
 
     /// Names a part of this transaction in place of a key's hash. It lies in the partition of the part's `first` key.
-    pub fn part_hash(&self, first: KeyHash) -> KeyHash {
+    /// A primary part without keys may have the first key of a secondary one.
+    pub fn part_hash(&self, first: KeyHash, is_secondary: bool) -> KeyHash {
         const PARTITION_BITS: u64 = 0xffff << 48;
-        KeyHash(first.0 & PARTITION_BITS | Rng::new(self.sender.wrapping_add(self.number)).next() & !PARTITION_BITS)
+        let own = Rng::new(self.sender.wrapping_add(self.number) << 1 | u64::from(is_secondary)).next();
+        KeyHash(first.0 ^ own & !PARTITION_BITS)
     }
 
     /// Its bytes.
@@ -43,6 +52,7 @@ impl RequestId {
         bytes[..8].copy_from_slice(&self.sender.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
         bytes[16..20].copy_from_slice(&self.open_before.to_le_bytes());
+        bytes[20..28].copy_from_slice(&self.began.0.to_le_bytes());
         bytes
     }
 
@@ -51,9 +61,11 @@ impl RequestId {
         let (sender, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
         let (open_before, rest) = rest.split_first_chunk()?;
+        let (began, rest) = rest.split_first_chunk()?;
         let (is_retry, rest) = rest.split_first()?;
         let (sender, number) = (u64::from_le_bytes(*sender), u64::from_le_bytes(*number));
-        Some((Self { sender, number, open_before: u32::from_le_bytes(*open_before), is_retry: *is_retry == 1 }, rest))
+        let (open_before, began) = (u32::from_le_bytes(*open_before), Wall(u64::from_le_bytes(*began)));
+        Some((Self { sender, number, open_before, began, is_retry: *is_retry == 1 }, rest))
     }
 }
 
@@ -72,8 +84,9 @@ impl RequestNumbers {
         Self { sender, last: 0, open: BTreeMap::new() }
     }
 
-    /// The id of a request whose record must stay until `end`, or until the time `limit`.
-    pub fn begin(&mut self, now: u64, limit: u64) -> RequestId {
+    /// The id of a request that begins `now`, which is `began` in mesh time. Its record must stay until `end`, or until
+    /// the time `limit`.
+    pub fn begin(&mut self, (now, began): (u64, Wall), limit: u64) -> RequestId {
         while let Some(oldest) = self.open.first_entry().filter(|oldest| *oldest.get() <= now) {
             oldest.remove();
         }
@@ -81,7 +94,7 @@ impl RequestNumbers {
         self.open.insert(self.last, limit);
         let oldest = self.open.keys().next().map_or(0, |oldest| self.last - oldest);
         let open_before = oldest.try_into().unwrap_or(u32::MAX);
-        RequestId { sender: self.sender, number: self.last, open_before, is_retry: false }
+        RequestId { sender: self.sender, number: self.last, open_before, began, is_retry: false }
     }
 
     /// Whether `begin` has returned this id.

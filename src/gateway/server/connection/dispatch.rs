@@ -18,7 +18,10 @@ impl Connection {
     /// Runs the first of these commands on keys, one or more, and returns their replies.
     pub(super) async fn run(&mut self, group: &[Request]) -> Vec<Reply> {
         if group[0].0.is_transaction(&group[0].1) {
-            return Box::pin(self.run_transactions(group)).await;
+            return match self.splits(&group[0]) && self.rights().check(self.namespace_id, true).is_ok() {
+                true => Box::pin(self.run_allowed(&group[..1], false)).await,
+                false => Box::pin(self.run_transactions(group)).await,
+            };
         }
         // A writer may also read.
         if self.rights().check(self.namespace_id, true).is_ok() {
@@ -64,6 +67,11 @@ impl Connection {
             }
         }
         replies
+    }
+
+    /// Whether a transaction runs as plain writes. During a rolling upgrade it could not commit.
+    pub(super) fn splits(&self, (command, _): &Request) -> bool {
+        command.may_split() && self.port.as_ref().is_some_and(|port| port.is_upgrading())
     }
 
     /// Whether other clients must see the writes of this connection in their order.

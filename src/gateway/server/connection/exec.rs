@@ -67,7 +67,8 @@ impl Connection {
         let deletes = requests[0].0.only_deletes();
         let joins =
             |(command, arguments): &&Request| command.is_transaction(arguments) && command.only_deletes() == deletes;
-        let requests = &requests[..requests.iter().take(GROUP_MAX).take_while(joins).count()];
+        let later = requests[1..].iter().take(GROUP_MAX - 1).take_while(|it| joins(it) && !self.splits(it));
+        let requests = &requests[..=later.count()];
         let read = self.track_reads(requests);
         let jobs = requests.iter().map(|request| self.job(JobKind::Atomic, vec![request.clone()])).collect();
         let mut replies = Vec::with_capacity(requests.len());

@@ -14,7 +14,7 @@ use crate::resp::errors;
 use crate::resp::reply::Reply;
 use bytes::Bytes;
 use meshwork_client::{Error, ErrorKind};
-use meshwork_core::transaction::{Abort, Access, EFFECTS_BYTES_MAX, Host, Transaction, Verdict};
+use meshwork_core::transaction::{Abort, Access, EFFECTS_BYTES_MAX, Host, Transaction, UPGRADING, Verdict};
 use std::{
     cell::Cell,
     rc::Rc,
@@ -194,7 +194,7 @@ impl Transactions {
             if jobs[0].kind != JobKind::WriteGroup {
                 drafts.borrow().contended().inspect(|key| self.claim_after_conflict(jobs, key));
             }
-            if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_) | Abort::Lost)) {
+            if matches!(committed, Ok(Verdict::Committed { .. }) | Err(Abort::Unknown(_))) {
                 self.wake_blocked_clients(drafts);
             }
             match committed.map_err(|abort| setback_of(abort, jobs))? {
@@ -288,10 +288,8 @@ fn setback_of(abort: Abort<Error>, jobs: &[&Job]) -> Setback {
         {
             return Setback::Leaves { index, is_returned: true };
         }
-        Abort::Lost => {
-            let why = "the owners of a large collection did not confirm it; read its keys before you repeat it";
-            return unknown(why.to_owned());
-        }
+        // The other jobs of a group may each use one key.
+        Abort::Upgrading => (format!("UNAVAILABLE nothing was written: {UPGRADING}"), true),
         Abort::Timeout => {
             let text = format!(
                 "OVERLOADED nothing was written: other clients held or changed the keys of this transaction for {} s; \

@@ -213,14 +213,41 @@ fn roll(mesh: &mut Mesh, order: [usize; 3], program: Program, endpoints: &[Endpo
         wait_until_in_sync(mesh);
         mesh.settle();
         wait_until_shown(mesh, number, program);
-        if program.binary == Path::new(BINARY) {
-            check_transactions(&endpoints[number]);
+        match program.binary == Path::new(BINARY) {
+            true if number == order[2] => endpoints.iter().for_each(check_transactions),
+            true => check_transactions_beside_an_older_node(&endpoints[number]),
+            false => {}
         }
         redis.advance(5);
     }
 }
 
-/// Scripts, `WATCH` and moves work at a new node.
+/// A transaction on one key works. One on several keys names the upgrade, and writes nothing.
+fn check_transactions_beside_an_older_node(endpoint: &Endpoint) {
+    const PUSH: &str = "EVAL `return redis.call('RPUSH', KEYS[1], 'a')` 1 tx:from";
+    const LINES: [&str; 6] = [
+        "DEL tx:from tx:to",
+        PUSH,
+        "LMOVE tx:from tx:to LEFT RIGHT",
+        "LLEN tx:from",
+        "MSET tx:a 1 tx:b 2",
+        "MGET tx:a tx:b tx:to",
+    ];
+    wait_for(LIMIT, "a round without a timeout", || {
+        let mut client = Client::connect(endpoint.port);
+        let replies: Result<Vec<_>, _> = LINES.iter().map(|line| client.try_pipeline(&[line])).collect();
+        let mut replies = replies.map_err(|error| error.to_string())?.concat();
+        let refusal = replies.remove(2);
+        if !refusal.contains("rolling upgrade") && is_late(&refusal) || replies.iter().any(|reply| is_late(reply)) {
+            return Err(format!("{refusal}, {replies:?}"));
+        }
+        assert!(refusal.starts_with("-UNAVAILABLE") && refusal.contains("rolling upgrade"), "{refusal}");
+        assert_eq!(replies[1..], [":1", ":1", "+OK", "[1 2 nil]"]);
+        Ok(())
+    });
+}
+
+/// Scripts, `WATCH` and moves work once all nodes are new.
 fn check_transactions(endpoint: &Endpoint) {
     const LOCK: &str = "EVAL `if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end \
         redis.call('SET', KEYS[1], ARGV[1]) return redis.call('RPUSH', 'tx:from', ARGV[1], 'b', 'c')` 1 tx:lock a";

@@ -1,9 +1,8 @@
 //! The waiters at a lock: their order, and their longest time.
 
-use super::{Class, KeyHash, Reason, Sender};
+use super::{Class, EDIT_WAIT, KeyHash, PLAIN_WAIT, Reason, Sender};
 use crate::config::ShardConfig;
 use crate::context::Context;
-use crate::id::NodeId;
 use crate::origin::Origin;
 use crate::transaction::tests::{at_ms, born};
 
@@ -13,13 +12,14 @@ const KEY: KeyHash = KeyHash(1);
 fn locked() -> Context {
     let mut cx = Context::new(ShardConfig::alone(64 << 20));
     cx.now.mono = at_ms(0);
-    cx.locks.lock(KEY, born(5), NodeId(1), at_ms(2_000));
+    cx.locks.lock(KEY, born(5), at_ms(2_000));
     cx
 }
 
 fn wait(cx: &mut Context, number: u8, class: Class) -> bool {
     let sender = Sender::Client(Origin::Nobody, at_ms(9_000));
-    cx.wait_at_lock(KEY, class, sender, |frame| frame.extend_from_slice(&[number]))
+    let longest = if class == Class::Plain { PLAIN_WAIT } else { EDIT_WAIT };
+    cx.wait_for_end(KEY, (class, longest), sender, |frame| frame.extend_from_slice(&[number]))
 }
 
 #[test]

@@ -1,20 +1,16 @@
-//! The lock table on its own: leases, reported ends and memory.
+//! The lock table on its own: who gives way, leases, reported ends and memory.
 
-use super::{LOCK_BYTES, Lapsed, Locks};
-use crate::id::{ActorId, KeyHash, NamespaceId, NodeId};
+use super::{LOCK_BYTES, Locks};
+use crate::id::KeyHash;
 use crate::transaction::tests::{at_ms, born};
-use crate::value::{Hlc, Version};
 
 const KEY: KeyHash = KeyHash(1);
 const OTHER_KEY: KeyHash = KeyHash(2);
-const ME: NodeId = NodeId(1);
-const PEER: NodeId = NodeId(2);
-const NAMESPACE: NamespaceId = NamespaceId(3);
 
 /// The transaction `born(5)` holds `KEY` for 2 seconds.
 fn locked() -> Locks {
     let mut locks = Locks::default();
-    locks.lock(KEY, born(5), ME, at_ms(2_000));
+    locks.lock(KEY, born(5), at_ms(2_000));
     locks
 }
 
@@ -26,7 +22,7 @@ fn assert_at_rest(locks: &Locks) {
 #[test]
 fn the_end_of_a_lock_is_reported_once_and_only_if_it_was_awaited() {
     let mut locks = locked();
-    locks.lock(OTHER_KEY, born(5), ME, at_ms(2_000));
+    locks.lock(OTHER_KEY, born(5), at_ms(2_000));
     locks.report_end(KEY);
     locks.unlock(OTHER_KEY, born(5));
     locks.unlock(KEY, born(4));
@@ -37,47 +33,30 @@ fn the_end_of_a_lock_is_reported_once_and_only_if_it_was_awaited() {
 }
 
 #[test]
-fn a_lease_ends_its_lock_and_reports_an_open_reservation() {
+fn a_lease_ends_its_lock_unless_it_is_renewed() {
     let mut locks = locked();
-    locks.lock(OTHER_KEY, born(5), ME, at_ms(1_000));
-    locks.grant(OTHER_KEY, None);
-    locks.grant(KEY, Some((NAMESPACE, b"key")));
-    locks.grant(KEY, Some((NAMESPACE, b"key")));
-    assert_eq!((locks.bytes(), locks.next_due()), (2 * LOCK_BYTES + 3, Some(at_ms(1_000))));
-    assert_eq!((locks.expire(at_ms(999)), locks.len()), (vec![], 2));
-    assert_eq!((locks.expire(at_ms(1_000)), locks.len()), (vec![], 1));
-    locks.lock(KEY, born(5), ME, at_ms(3_000));
-    assert_eq!((locks.expire(at_ms(2_000)), locks.next_due()), (vec![], Some(at_ms(3_000))), "it was renewed");
+    locks.lock(OTHER_KEY, born(5), at_ms(1_000));
+    assert_eq!((locks.bytes(), locks.next_due()), (2 * LOCK_BYTES, Some(at_ms(1_000))));
+    for (millis, left) in [(999, 2), (1_000, 1)] {
+        locks.expire(at_ms(millis));
+        assert_eq!(locks.len(), left);
+    }
+    locks.lock(KEY, born(5), at_ms(3_000));
+    locks.expire(at_ms(2_000));
+    assert_eq!((locks.len(), locks.next_due()), (1, Some(at_ms(3_000))));
     locks.report_end(KEY);
-    assert_eq!(locks.expire(at_ms(3_000)), [Lapsed { namespace: NAMESPACE, hash: KEY, key: b"key"[..].into() }]);
+    locks.expire(at_ms(3_000));
     assert_eq!(locks.next_ended(), Some(KEY));
     assert_at_rest(&locks);
 }
 
 #[test]
-fn a_lock_that_expects_an_effect_ends_with_that_version_or_a_newer_one() {
-    let version = |hlc| Version { hlc: Hlc(hlc), actor: ActorId(1) };
-    for stored in [7, 8] {
-        let mut locks = locked();
-        locks.grant(KEY, Some((NAMESPACE, b"key")));
-        locks.expect_effect(KEY, born(4), PEER, version(1));
-        locks.on_written(KEY, version(9));
-        assert_eq!(locks.holder(KEY), Some((born(5), ME)), "the effect of another transaction");
-        locks.expect_effect(KEY, born(5), PEER, version(7));
-        locks.on_written(KEY, version(6));
-        assert_eq!(locks.holder(KEY), Some((born(5), PEER)));
-        locks.on_written(KEY, version(stored));
-        assert_at_rest(&locks);
-    }
-}
-
-#[test]
-fn an_earlier_edit_may_write_only_until_its_own_node_grants_the_lock() {
+fn only_an_older_transaction_takes_a_lock_away() {
     let mut locks = locked();
-    assert!(!locks.stops_edit(KEY, ME) && locks.stops_edit(KEY, PEER) && !locks.stops_edit(OTHER_KEY, PEER));
-    locks.grant(KEY, None);
-    locks.lock(KEY, born(5), ME, at_ms(3_000));
-    assert!(locks.stops_edit(KEY, ME), "a renewal keeps the grant");
-    locks.lock(KEY, born(6), ME, at_ms(3_000));
-    assert!(!locks.stops_edit(KEY, ME) && locks.is_held_by(KEY, born(6)));
+    let writers = [None, Some(born(6)), Some(born(5)), Some(born(4))];
+    assert_eq!(writers.map(|writer| locks.stops(KEY, writer)), [true, true, false, false]);
+    assert!(!locks.stops(OTHER_KEY, None));
+    locks.lock(KEY, born(4), at_ms(3_000));
+    locks.unlock(KEY, born(5));
+    assert!(locks.is_held_by(KEY, born(4)) && locks.stops(KEY, Some(born(5))));
 }

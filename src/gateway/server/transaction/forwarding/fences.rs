@@ -41,7 +41,7 @@ impl Transactions {
         };
         let keys: Vec<Key> = jobs.iter().map(first_key).collect::<Option<_>>().unwrap_or_default();
         let (numbers, now) = (self.host.request_numbers(), self.host.millis());
-        keys.into_iter().map(|key| (key, numbers.borrow_mut().begin(now, now + KEPT_MS))).collect()
+        keys.into_iter().map(|key| (key, numbers.borrow_mut().begin((now, self.host.wall()), now + KEPT_MS))).collect()
     }
 
     /// Lets the owners drop the records.
@@ -52,7 +52,7 @@ impl Transactions {
 
     /// Reads the records of jobs, and aborts those that have none.
     pub(super) async fn resolve_fences(&self, fences: &[(Key, RequestId)]) -> Recorded {
-        let mut records = resolve(&self.host, fences, true, self.host.millis() + RESOLVE_MS).await;
+        let mut records = resolve(&self.host, fences, self.host.millis() + RESOLVE_MS).await;
         // A job without a write leaves no record. It cannot run again after a later job.
         records.truncate(records.iter().rposition(|record| *record != Resolved::Aborted).map_or(0, |last| last + 1));
         let outcome = |record| {

@@ -8,7 +8,7 @@ use crate::exec::rights::Identity;
 use crate::exec::scheduler;
 use crate::server::transaction::{Outcome, Transactions};
 use bytes::Bytes;
-use meshwork_core::time::Wall;
+use meshwork_core::{time::Wall, transaction::Host};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::time::{Duration, Instant};

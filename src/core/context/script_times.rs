@@ -14,7 +14,7 @@ const AHEAD_MAX_MS: u64 = 1_000;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(in crate::coordinator) struct WritersTimes {
+pub(crate) struct WritersTimes {
     /// The current generation, and the one before it.
     times: [BTreeMap<KeyHash, u64>; 2],
     begun: Wall,
@@ -22,15 +22,14 @@ pub(in crate::coordinator) struct WritersTimes {
 
 impl WritersTimes {
     /// The time of the key's last writer, if another attempt got it, and it is not before `times`.
-    pub(super) fn later_than(&self, now: Wall, hash: KeyHash, times: Option<ScriptTimes>) -> Option<u64> {
+    pub(crate) fn later_than(&self, now: Wall, hash: KeyHash, times: Option<ScriptTimes>) -> Option<u64> {
         let times = times?;
         let last = *self.times.iter().find_map(|generation| generation.get(&hash))?;
         (last >= times.first && last != times.last && last / 1_000 <= now.0 + AHEAD_MAX_MS).then_some(last)
     }
 
-    /// Records the times of an attempt that may write the key.
-    pub(super) fn record(&mut self, now: Wall, hash: KeyHash, times: Option<ScriptTimes>) {
-        let Some(ScriptTimes { last: last @ 1.., .. }) = times else { return };
+    /// Records the last time of an attempt that may write the key.
+    pub(crate) fn record(&mut self, now: Wall, hash: KeyHash, last: u64) {
         if now.0.abs_diff(self.begun.0) > GENERATION_MS || self.times[0].len() >= GENERATION_KEYS {
             (self.times[1], self.begun) = (std::mem::take(&mut self.times[0]), now);
         }
