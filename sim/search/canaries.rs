@@ -8,8 +8,9 @@
 
 use crate::checkers::Invariant::{
     self, L2, L3, L4, L5, L6, L8, L9, L10, L12, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21,
-    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41, S42, S43,
+    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41, S42,
 };
+use crate::checkers::linearizability::Anomaly;
 use crate::scenario::{Mix, Plan};
 use crate::search::runner;
 use crate::world::phases::Recording;
@@ -40,6 +41,16 @@ impl Canary {
 const fn bug(name: &'static str, words: &'static str, breaks: &'static [Invariant], mix: Option<Mix>) -> Canary {
     Canary { name, words, breaks, mix }
 }
+
+/// What the clients see if an edit takes effect twice, or two build on one version.
+const WRONG_REPLIES: &[Invariant] = &[
+    Invariant::S43(Anomaly::DoublePop),
+    Invariant::S43(Anomaly::TwoDelWinners),
+    Invariant::S43(Anomaly::TwoWinners),
+    Invariant::S43(Anomaly::RepeatedNumber),
+    Invariant::S43(Anomaly::WrongReply),
+    Invariant::S43(Anomaly::WrongFinalValue),
+];
 
 /// All planted bugs.
 pub const ALL: &[Canary] = &[
@@ -152,11 +163,11 @@ pub const ALL: &[Canary] = &[
     bug("K131", "a failed condition does not wait for holders", &[S42], Some(Mix::F28)),
     bug("K133", "a grantor forgets its promises at a new layout or flush", &[S42], Some(Mix::F28)),
     bug("K136", "votes that differ confirm an entry", &[S42], Some(Mix::F28)),
-    bug("K140", "a voter stores the effect with its intent", &[S43, S9], Some(Mix::F29)),
-    bug("K141", "a voter does not check the base", &[S43], Some(Mix::F29)),
-    bug("K142", "a voter says yes beside another intent", &[S43], Some(Mix::F29)),
-    bug("K143", "no node looks for the record of a request", &[S43], Some(Mix::F29)),
-    bug("K144", "a proposer commits without votes", &[S43, S6], Some(Mix::F29)),
+    bug("K140", "a voter stores the effect with its intent", WRONG_REPLIES, Some(Mix::F29)),
+    bug("K141", "a voter does not check the base", WRONG_REPLIES, Some(Mix::F29)),
+    bug("K142", "a voter says yes beside another intent", WRONG_REPLIES, Some(Mix::F29)),
+    bug("K143", "no node looks for the record of a request", WRONG_REPLIES, Some(Mix::F29)),
+    bug("K144", "a proposer commits without votes", &[S6], Some(Mix::F29)),
 ];
 
 /// The result of the hunt for one bug.
