@@ -167,7 +167,7 @@ pub const ALL: &[Canary] = &[
     bug("K141", "a voter does not check the base", WRONG_REPLIES, Some(Mix::F29)),
     bug("K142", "a voter says yes beside another intent", WRONG_REPLIES, Some(Mix::F29)),
     bug("K143", "no node looks for the record of a request", WRONG_REPLIES, Some(Mix::F29)),
-    bug("K144", "a proposer commits without votes", &[S6], Some(Mix::F29)),
+    bug("K144", "a proposer commits without votes", WRONG_REPLIES, Some(Mix::F29)),
 ];
 
 /// The result of the hunt for one bug.

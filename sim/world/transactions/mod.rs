@@ -138,7 +138,7 @@ impl Cluster<'_> {
         let running = &self.processes[sender as usize];
         let limits = match self.plan.config.has_tiny_transactions && !number.is_multiple_of(4) {
             true => {
-                Limits { part_names: 0, locked_keys: number as usize % 2, placeholder_from: 0, ..Limits::default() }
+                Limits { chunk_names: 0, locked_keys: number as usize % 2, placeholder_from: 0, ..Limits::default() }
             }
             false => Limits::default(),
         };

@@ -45,10 +45,9 @@ pub(crate) fn on_read(
         {
             Found::Refused(Refusal::NotOwner)
         }
-        // A node of 0.1.4 would rely on its lock for isolation.
         Ok(_)
             if let Some((holder, lease_ms)) = lock.filter(|_| state != ReplicaState::Fallback)
-                && !(cx.has_commit && cx.lock(key.hash, holder, lease_ms)) =>
+                && !cx.lock(key.hash, holder, lease_ms) =>
         {
             Found::Refused(Refusal::Overloaded)
         }

@@ -333,10 +333,12 @@ fn is_collectable(
 }
 
 /// Whether the value that the item covers can no longer return to this copy. It could return from an unsynced disk,
-/// with a write in flight that has read it, with a node that layout changes went on without, or from another region.
+/// with a write in flight that has read it, from an intent, with a node that layout changes went on without, or from
+/// another region.
 fn may_agree(cx: &mut Context, item: &GcItem, horizon: Option<Hlc>, is_held: HeldByRegions<'_>) -> bool {
     cx.view.absence.awaited.is_empty()
         && cx.open_writes.of(item.hash).next().is_none()
+        && !cx.intents.has_key(item.hash)
         && !is_held(item.namespace, item.hash, horizon.is_some())
         && cx.replica.may_promise(item.namespace, item.hash, horizon.is_some())
 }

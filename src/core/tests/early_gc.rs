@@ -282,20 +282,27 @@ fn a_fallback_keeps_no_hint_from_a_late_write() {
 }
 
 #[test]
-fn a_late_finish_brings_no_deleted_key_back() {
+fn a_late_secondary_part_brings_no_deleted_key_back() {
     let mut rig = eager(5, Ack::Mem);
     let owners = |key: &str| rig.owners(&delete(key)).into_iter().map(|owner| 1 << owner).sum::<u32>();
     let other = (0..).map(|number| format!("b{number}")).find(|key| owners(key) != owners("a")).unwrap();
-    let mut sender = Sender::within(&mut rig, A, KEPT);
+    let [first, _, late] = rig.owners(&delete("a"))[..] else { panic!("N is 3") };
+    let mut sender = Sender::within(&mut rig, first, KEPT);
     ["a", &other].into_iter().for_each(|key| sender.put(&mut rig, key, "value"));
     let mut commit = sender.begin_commit(&rig);
     commit.run_until(&mut rig, "finish");
-    rig.run_for(MILLI * 500);
-    ["a", &other].into_iter().for_each(|key| assert_written(&rig.call(C, &delete(key))));
-    rig.run_for(4 * COLLECTED);
-    assert_eq!(entries(&rig), [0; 5]);
+    rig.set_fate(move |from, to, message| match message {
+        PeerMessage::Commit { .. } if to == late => Fate::Drop,
+        PeerMessage::Forward { .. } if from == late => Fate::Drop,
+        _ => Fate::Deliver,
+    });
     assert_committed(commit.finish(&mut rig));
-    rig.run_for(MILLI * 500);
+    ["a", &other].into_iter().for_each(|key| assert_written(&rig.call(first, &delete(key))));
+    rig.run_for(4 * COLLECTED);
+    assert_eq!(rig.nodes[late].shard.as_ref().unwrap().open_transactions(), 1);
+    assert_eq!(entries(&rig).iter().sum::<u64>(), 3, "the tombstones of the intent's key stay");
+    rig.clear_fate();
+    rig.run_for(REPAIRED);
     assert_eq!(entries(&rig), [0; 5]);
 }
 

@@ -115,14 +115,17 @@ impl Changes {
 
     /// The net result of all changes.
     pub(super) fn all(&self) -> NetChanges<'_> {
-        self.part(Position::default(), &Limits { part_names: usize::MAX, part_bytes: usize::MAX, ..Limits::default() })
-            .0
+        self.part(
+            Position::default(),
+            &Limits { chunk_names: usize::MAX, chunk_bytes: usize::MAX, ..Limits::default() },
+        )
+        .0
     }
 
     /// The net result of the changes from `from` on that fit a part, and the start of the next part.
     pub(super) fn part(&self, from: Position, limits: &Limits) -> (NetChanges<'_>, Option<Position>) {
         let (mut net, mut count, mut bytes) = (NetChanges::new(), 0, 0);
-        let (names_max, mut offset) = (limits.part_names.max(1), from.offset);
+        let (names_max, mut offset) = (limits.chunk_names.max(1), from.offset);
         for (record, encoded) in self.records.iter().enumerate().skip(from.record.max(self.mark.first)) {
             let mut rest = Reader(&encoded[offset..]);
             while let Some((name, mut new)) = next_change(&mut rest) {
@@ -130,7 +133,7 @@ impl Changes {
                 (count, bytes) = (count + 1, bytes + end - offset);
                 let is_full = net.len() == names_max && !net.contains_key(name)
                     || count > names_max.saturating_mul(REPEATS_MAX)
-                    || bytes > limits.part_bytes && !net.is_empty();
+                    || bytes > limits.chunk_bytes && !net.is_empty();
                 if is_full {
                     return (net, Some(Position { record, offset, part: from.part + 1 }));
                 }

@@ -389,7 +389,7 @@ impl Draft {
     /// Whether the changes are too many for one `try_step`. An owner that lacks them then needs each `restore_step`.
     pub fn has_many_changes(&self, limits: &Limits) -> bool {
         let (count, bytes) = self.changes.size();
-        count > limits.part_names || bytes > limits.part_bytes
+        count > limits.chunk_names || bytes > limits.chunk_bytes
     }
 
     /// The step that gives an owner the changes from a position on, and the position for the next step. The reply goes
@@ -645,7 +645,7 @@ impl Draft {
     pub(super) fn needs_chunks(&self, limits: &Limits) -> bool {
         self.has_long_effect(limits) && {
             let (first, next) = self.changes.part(Position::default(), limits);
-            next.is_some() || first.len() > limits.part_names
+            next.is_some() || first.len() > limits.chunk_names
         }
     }
 

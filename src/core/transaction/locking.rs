@@ -1,7 +1,7 @@
 //! Takes and releases the locks of a transaction (README.md, "Locks").
 //!
-//! A transaction waits only for an older one, and takes the locks of younger ones away (wound-wait). It keeps its locks
-//! and its age when it runs again, so the oldest one always ends.
+//! A transaction waits only for an older one, and takes the locks of younger ones away (wound-wait). It keeps its age,
+//! and its locks when it runs again. So the oldest one always ends.
 
 use super::commit::Abort;
 use super::drafts::{HeldLock, Key, Slot, Transaction};
@@ -43,28 +43,41 @@ impl Transaction {
         lease: u64,
         deadline: u64,
     ) -> Result<(), Abort<H::Error>> {
+        let mut awaited = None;
         loop {
-            let (now, mut has_all) = (host.millis(), true);
-            for keys in self.keys(host, |_, slot| slot.needs_lock(now)).await.chunks(WINDOW_STEPS) {
+            let (now, is_all) = (host.millis(), awaited.is_none());
+            let keys = match awaited.take() {
+                Some(key) => vec![key],
+                None => self.keys(host, |_, slot| slot.needs_lock(now)).await,
+            };
+            for keys in keys.chunks(WINDOW_STEPS) {
                 if host.millis() >= deadline {
                     return Err(Abort::Timeout);
                 }
-                has_all &= self.lock(host, keys, lease, deadline).await?;
+                awaited = self.lock(host, keys, lease, deadline).await?;
+                // The wait has been long. It goes on without locks, which would hold up the writers of other keys.
+                if let Some(key) = &awaited {
+                    self.slot(key).may_be_locked = false;
+                    self.release(host).await;
+                    // Without memory for a waiter, the local shard refuses at once.
+                    host.pause().await;
+                    break;
+                }
             }
-            if has_all {
+            if is_all && awaited.is_none() {
                 return Ok(());
             }
         }
     }
 
-    /// Requests the locks of used keys. Returns `false` if an older transaction holds one.
+    /// Requests the locks of used keys. Returns the first one that an older transaction still holds.
     async fn lock<H: Host>(
         &mut self,
         host: &H,
         keys: &[Key],
         lease: u64,
         deadline: u64,
-    ) -> Result<bool, Abort<H::Error>> {
+    ) -> Result<Option<Key>, Abort<H::Error>> {
         let (id, lease_ms) = (self.id, small(lease));
         let request = |key: &Key| {
             let slot = self.slots.get_mut(key).expect("a used key has a slot");
@@ -73,11 +86,11 @@ impl Transaction {
             (slot.lock, slot.may_be_locked) = (None, true);
             call(key, &Step::Lock(LockRequest { id, lease_ms, known }), deadline)
         };
-        let (calls, renew_at, mut has_all) = (keys.iter().map(request).collect(), host.millis() + lease / 2, true);
+        let (calls, renew_at, mut refused) = (keys.iter().map(request).collect(), host.millis() + lease / 2, None);
         for (key, result) in keys.iter().zip(host.send(calls).await) {
             let Response { is_conflict, body, .. } = result.map_err(|failed| Abort::Failed(failed.error))?;
             if is_conflict {
-                has_all = false;
+                refused.get_or_insert_with(|| key.clone());
                 self.contended.get_or_insert_with(|| key.clone());
                 continue;
             }
@@ -86,6 +99,6 @@ impl Transaction {
             let grant = state.grant.ok_or(Abort::Malformed)?;
             self.slot(key).lock = Some(Box::new(HeldLock { grant, revision: state.revision, renew_at }));
         }
-        Ok(has_all)
+        Ok(refused)
     }
 }

@@ -66,9 +66,9 @@ pub const RETRY_WHEN_UNLOCKED: u32 = 0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// An effect with more changed names or bytes travels in chunks of this size.
-    pub part_names: usize,
-    /// See `part_names`.
-    pub part_bytes: usize,
+    pub chunk_names: usize,
+    /// See `chunk_names`.
+    pub chunk_bytes: usize,
     /// With this many keys, a transaction keeps further absent keys in a compact set, and takes no locks for them.
     pub locked_keys: usize,
     /// `Access::Metadata` keeps only a placeholder of a longer value.
@@ -77,7 +77,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { part_names: 1_000, part_bytes: 1 << 20, locked_keys: 32, placeholder_from: 512 }
+        Self { chunk_names: 1_000, chunk_bytes: 1 << 20, locked_keys: 32, placeholder_from: 512 }
     }
 }
 

@@ -40,10 +40,6 @@ pub enum FrameType {
     StreamChunk = 25,
     /// A message on a channel.
     Publish = 26,
-    /// Locks a replica's copy of a key, and reads it.
-    Lock = 27,
-    /// Releases that lock.
-    Unlock = 28,
     /// `PeerMessage::Pull`.
     Pull = 29,
     /// `PeerMessage::Pulled`.
@@ -64,6 +60,11 @@ pub enum FrameType {
     Lease = 37,
     /// `PeerMessage::Commit`, and the frame in it.
     Commit = 38,
+    // 27 and 28 are the locks of 0.1.4, which must stay unknown.
+    /// Locks a replica's copy of a key, and reads it.
+    Lock = 39,
+    /// Releases that lock.
+    Unlock = 40,
     /// The receiver does not know the message with this id.
     Unsupported = 63,
 }

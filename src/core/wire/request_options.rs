@@ -72,6 +72,12 @@ pub struct RequestOptions {
 }
 
 impl RequestOptions {
+    /// Whether an earlier attempt may have run. A refusal would then leave the outcome unknown.
+    #[inline]
+    pub(crate) fn is_retry(&self) -> bool {
+        self.id.is_some_and(|id| id.is_retry)
+    }
+
     /// The bits that it adds to the field of the consistency.
     #[inline]
     pub(super) fn read_bits(self) -> u64 {

@@ -152,6 +152,12 @@ impl WriteIntents {
         self.get(hash).filter(|intent| intent.attempt == attempt)
     }
 
+    /// Whether an intent has this key, also one that no longer covers it.
+    pub(crate) fn has_key(&self, hash: KeyHash) -> bool {
+        let mut stalled = self.iter().filter(|(_, intent)| !intent.is_blocking);
+        self.covering(hash).is_some() || stalled.any(|(_, intent)| intent.keys.iter().any(|key| key.hash == hash))
+    }
+
     /// Whether requests wait at this key.
     #[inline]
     pub(crate) fn blocks(&self, hash: KeyHash) -> bool {

@@ -2,11 +2,10 @@
 //!
 //! | request at a locked key | waits | and then |
 //! |---|---|---|
-//! | read; copy of another coordinator's write; lock of an older transaction | no | passes |
+//! | read; copy of another coordinator's write; retry; lock of an older transaction | no | passes |
 //! | plain write | 40 ms | is refused, and its sender repeats it |
 //! | edit, conditional write | 100 ms | the same |
-//! | edit that its own node retries | until its deadline | has an unknown outcome |
-//! | lock of a younger transaction | 100 ms | gets `Conflict` |
+//! | lock of a younger transaction | 100 ms; 40 ms at another owner's copy | gets `Conflict` |
 
 use super::locks::{Class, LOCK_BYTES};
 use super::queue::{Reason, Waiter};
@@ -68,12 +67,11 @@ impl Context {
         let Some(Some(class)) = self.locks.contains(hash).then(|| class_of(&classified.intent)) else {
             return LockPassage::Passes;
         };
-        let longest = match (class, origin) {
-            (Class::Lock(id), _) if !self.locks.stops(hash, Some(id)) => return LockPassage::Passes,
-            // A refusal would leave the outcome of its first attempt unknown.
-            (_, Origin::Retry { .. }) => LEASE_MAX,
-            (Class::Plain, _) => PLAIN_WAIT,
-            (Class::Edit | Class::Lock(_), _) => EDIT_WAIT,
+        let longest = match class {
+            Class::Lock(id) if !self.locks.stops(hash, Some(id)) => return LockPassage::Passes,
+            _ if classified.request.options.is_retry() => return LockPassage::Passes,
+            Class::Plain => PLAIN_WAIT,
+            Class::Edit | Class::Lock(_) => EDIT_WAIT,
         };
         let (sender, encode) = waiting(self.now.mono, origin, classified.request);
         match self.wait_for_end(hash, (class, longest), sender, encode) {

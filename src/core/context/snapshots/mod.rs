@@ -58,7 +58,7 @@ pub(crate) struct StagedEffect {
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     kept: BTreeMap<(KeyHash, Holder), Snapshot>,
-    /// Their transactions have locked their keys, which bounds their number.
+    /// Each ends with the lease of its transaction, and the ledger bounds their memory.
     pub(crate) effects: BTreeMap<(KeyHash, TransactionId), StagedEffect>,
     /// They have their own limit, because their long leases would displace all others.
     pub(crate) readers: Readers,

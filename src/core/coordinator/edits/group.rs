@@ -352,7 +352,7 @@ impl Coordinator {
                 Ok(Evaluation::Unchanged(answer)) => (answer, false),
                 Err(refused) => (refused.into(), false),
             };
-            let is_retry = edit.task.subject.options.id.is_some_and(|id| id.is_retry);
+            let is_retry = edit.task.subject.options.is_retry();
             if is_confirmed && group.len == 0 && !has_changed && !is_retry {
                 let (task, ..) = edits.pop_front().expect("it has just run").release(cx);
                 self.reply_unchanged(cx, task, start.found, &answer, start.quorum_info, out);

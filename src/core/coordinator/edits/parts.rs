@@ -333,6 +333,15 @@ impl Coordinator {
         let waiting = waiting.map(|part| part.writes = intent.effects().count() + 1);
         let origin = if waiting.is_some() { Origin::Turn(hash) } else { Origin::Nobody };
         for (key, effect, _) in intent.effects() {
+            // A delete has come after the commit, and all owners have dropped its tombstone.
+            let is_gone = |slot| {
+                cx.replica.version_of(slot, &key).is_none()
+                    && cx.replica.may_be_collected(slot, &key, effect.version, None)
+            };
+            if cx.replica.slot(key.namespace).is_some_and(is_gone) {
+                waiting.inspect(|()| self.on_part_written(cx, hash, &Ok(QuorumInfo::default()), out));
+                continue;
+            }
             let written = self.write_again(cx, origin, (&key, Consistency::default()), &effect, out);
             on_begun(cx, Origin::Nobody, Ok(()), out);
             if let Err(Refused(status, text)) = written {

@@ -156,6 +156,7 @@ fn a_younger_transaction_waits_for_the_lease_of_an_older_one_that_has_stalled() 
     stalled.run_until(&mut rig, "primary");
     assert_committed(younger.commit(&mut rig));
     assert!(rig.now() >= began + LEASE);
+    assert_eq!(younger.take_sent()[..3], ["lock b c", "unlock c", "lock b"]);
     assert_eq!(stalled.finish(&mut rig), Ok(Verdict::Rerun), "the vote finds the change that its lock has let pass");
     assert_eq!(read(&mut rig, &["a", "b", "c"]), "- 1 1");
 }

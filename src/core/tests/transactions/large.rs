@@ -11,7 +11,7 @@ use crate::value::{Kind, Mutation, MutationOp, MutationResult, Pairs, PutConditi
 use crate::wire::client::Ttl;
 use std::ops::Range;
 
-const TINY: Limits = Limits { part_names: 10, part_bytes: 1 << 20, locked_keys: 1, placeholder_from: 4 };
+const TINY: Limits = Limits { chunk_names: 10, chunk_bytes: 1 << 20, locked_keys: 1, placeholder_from: 4 };
 
 fn sender(rig: &mut Rig, node: usize) -> Sender {
     Sender::new(rig, node).with_limits(TINY)

@@ -143,7 +143,7 @@ fn the_only_owner_answers_no_write_alone_at_a_locked_key() {
 }
 
 #[test]
-fn a_retried_edit_waits_until_the_lock_of_a_dead_sender_ends() {
+fn a_retried_edit_passes_the_lock_of_a_dead_sender() {
     let mut rig = Rig::new(RigConfig { nodes: 4, ..RigConfig::default() });
     rig.run_for(SETTLED);
     let edit = add("k", 1).deadline_ms(5_000);
@@ -155,6 +155,7 @@ fn a_retried_edit_waits_until_the_lock_of_a_dead_sender_ends() {
     let ticket = rig.ask(client, &edit);
     rig.run_for(MILLI * 10);
     rig.kill(first);
-    rig.run_for(LEASE);
+    let died = rig.now();
     assert_eq!(number(&rig.wait(ticket)), 2);
+    assert!(rig.now() < died + LEASE * 3 / 4 && open(&mut rig) > 0);
 }

@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// The time in which the transactions of a full window should end. Their logs are replayed after 500 ms.
+/// The time in which the transactions of a full window should end. Their parts are overdue after 160 ms.
 const DELAY: Duration = Duration::from_millis(100);
 /// The first and smallest size of a window, and the largest, in bytes.
 const SIZE_MIN: usize = 128 << 10;
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(next.await, Some(()));
     }
 
-    /// A log is replayed after 500 ms, so a window must drain well before that. A tiny one would leave the links idle.
+    /// A window must drain before its parts are overdue. A tiny one would leave the links idle.
     #[test]
     fn a_window_follows_the_speed_of_the_links() {
         let mut size = Window::default().size.get();
