@@ -12,6 +12,7 @@
 
 use crate::scenario::Site;
 use crate::time::Time;
+use meshwork_core::time::Wall;
 use meshwork_core::{
     id::NamespaceId,
     value::{Hlc, Version},
@@ -57,6 +58,11 @@ impl Flushes {
             }
         }
         risen
+    }
+
+    /// Whether a shard knows of a flush after this mesh time.
+    pub fn has_flush_after(&self, site: Site, namespace: NamespaceId, time: Wall) -> bool {
+        self.told.get(&(site, namespace)).is_some_and(|told| told.mark.wall() >= time)
     }
 
     /// A shard answers a request that arrived at `arrived`.

@@ -579,11 +579,14 @@ impl Observer {
         if let Some((invariant, what)) = shown.and_then(|reply| self.replicas.on_reply(tracked.key, reply)) {
             self.findings.push(Finding { invariant, t: at / 1_000, what, ops: Vec::new() });
         }
-        // Another shard decided a forwarded request, and may not know of the flush yet.
+        // Another shard decided a forwarded request, and may not know of the flush yet. A retry gets the recorded reply
+        // of its first attempt, which may have preceded the flush.
+        let is_repeated =
+            tracked.id.is_some_and(|id| id.is_retry && self.flushes.has_flush_after(site, tracked.key.0, id.began));
         let flushed = self
             .flushes
             .on_reply(site, tracked.arrived, tracked.key.0, reply)
-            .filter(|_| !tracked.forwarded && shows_entry);
+            .filter(|_| !tracked.forwarded && !is_repeated && shows_entry);
         if let Some(what) = flushed {
             self.report_violation(Invariant::S16, at, what);
         }

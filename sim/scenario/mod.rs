@@ -161,8 +161,9 @@ impl Plan {
     /// The plan of `seed`. Without `mix`, one seed in four draws its own.
     pub fn of_seed(seed: u64, mix: Option<Mix>) -> Self {
         let mut plan = volatile::convert(Self::without_volatile(seed, mix));
-        // The other seeds keep the way of a rolling upgrade under test.
-        plan.config.commits = plan.config.races.is_some() || seed % 8 != 3;
+        // The other seeds keep the way of a rolling upgrade under test. Such a mesh links no volatile namespace.
+        let has_volatile_link = plan.regions.as_ref().is_some_and(|regions| regions.has_volatile_cache);
+        plan.config.commits = plan.config.races.is_some() || has_volatile_link || seed % 8 != 3;
         plan
     }
 

@@ -7,8 +7,8 @@
 //! The bugs are in `sim/planted/bugs.patch`, and `sim/planted/build` builds a copy of the sources with them.
 
 use crate::checkers::Invariant::{
-    self, L2, L3, L4, L5, L6, L8, L9, L10, L12, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21,
-    S22, S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41, S42,
+    self, L2, L3, L4, L5, L6, L8, L10, L12, S1, S2, S3, S4, S6, S7, S9, S13, S14, S15, S16, S18, S19, S20, S21, S22,
+    S23, S24, S25, S26, S27, S28, S29, S30, S31, S32, S33, S34, S35, S36, S37, S38, S39, S40, S41, S42,
 };
 use crate::checkers::linearizability::Anomaly;
 use crate::scenario::{Mix, Plan};

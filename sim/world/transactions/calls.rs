@@ -217,6 +217,9 @@ impl Cluster<'_> {
         let is_write = matches!(open.call.payload, Payload::Write { .. } | Payload::PutOnce(..) | Payload::Touch(_));
         let is_conflict = reply.status == Status::Conflict || is_write && reply.status == Status::NotFound;
         let response = Response { is_conflict, body, acks: reply.worth.acks };
+        if reply.worth.sloppy && reply.worth.acks - reply.worth.fallbacks <= 1 {
+            self.on_lone_answer(&open.call.key);
+        }
         if response.is_conflict {
             self.observer.probe("a transaction met a conflict");
         }

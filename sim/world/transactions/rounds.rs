@@ -315,6 +315,19 @@ impl Cluster<'_> {
         }
     }
 
+    fn has_two_owners(&self, key: usize) -> bool {
+        u16::from(self.space_of(key).n).min(self.plan.config.nodes) == 2
+    }
+
+    /// An owner has answered without any other one. Of two owners, each may do so while it cannot hear the other
+    /// (guarantees: "weak quorums").
+    pub(super) fn on_lone_answer(&mut self, key: &Key) {
+        let key = self.transactions.keys.iter().position(|known| known == key);
+        if let Some(key) = key.filter(|key| self.transactions.round.has_faults && self.has_two_owners(*key)) {
+            self.transactions.round.keys[key].is_isolated = false;
+        }
+    }
+
     /// Exempts a key from the checks if its quorums cannot tolerate this fault of `process` (guarantees: "weak
     /// quorums"; guarantees: "lost copies").
     fn suspend_guarantees(&mut self, kind: AimedKind, process: u32) {

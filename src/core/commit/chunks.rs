@@ -29,7 +29,9 @@ pub(crate) fn add(
     let Some(mutation @ Mutation { change: MutationOp::Delta(delta), .. }) = &Mutation::decode(chunk.delta) else {
         return Ok(false);
     };
-    let kept = cx.snapshots.effects.remove(&(key.hash, holder)).filter(|kept| kept.staged.at() == chunk.at);
+    // A repeated transaction may get the same version for other changes.
+    let kept = cx.snapshots.effects.remove(&(key.hash, holder));
+    let kept = kept.filter(|kept| chunk.index > 0 && kept.staged.at() == chunk.at);
     let begin = || {
         let held = cx.replica.held(slot, key).filter(|held| held.version == base);
         (chunk.index == 0 && (held.is_some() || delta.start != Start::Continue)).then_some(())?;

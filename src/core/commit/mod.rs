@@ -30,7 +30,6 @@ mod voter;
 
 pub(crate) use parts::PartEvent;
 pub(crate) use proposer::{OwnedChunk, Proposal, ProposedKey};
-pub(crate) use recovery::GIVE_UP_AFTER;
 pub(crate) use voter::{Unfit, check_fits};
 
 use crate::context::Context;

@@ -34,7 +34,7 @@ pub(super) const AFTER_OBJECTION: Duration = Duration::from_millis(20);
 /// first. Rounds count in place of time, so that a pause of this process stalls no intent.
 const DOUBLINGS: u8 = 4;
 /// A stalled intent is dropped at this age. It must not outlive the tombstones of later deletes.
-pub(crate) const GIVE_UP_AFTER: Duration = Duration::from_mins(5);
+pub(super) const GIVE_UP_AFTER: Duration = Duration::from_mins(5);
 const _: () = assert!(GIVE_UP_AFTER.as_secs() < HINT_AGE_MAX.as_secs());
 
 /// The further time that the sender of a large or slow transaction has asked for.

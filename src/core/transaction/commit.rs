@@ -242,8 +242,8 @@ impl Transaction {
         is_stale
     }
 
-    /// Checks the reads of an attempt without effects. Each state was read before this check, and still holds without an
-    /// intent. So all of them held at one moment.
+    /// Checks the reads of an attempt without effects. Each state was read before this check, and still holds without
+    /// an intent. So all of them held at one moment.
     async fn validate<H: Host>(
         &mut self,
         host: &H,

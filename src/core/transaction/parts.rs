@@ -15,11 +15,10 @@ use super::host::{Call, CallError, Host, Response, call};
 use super::split::Part;
 use super::step::{PartKey, PartRefusal, PartRequest, PartStep, Step};
 use super::{EFFECT_BYTES_MAX, LEASE, RETRY_MS, WINDOW_BYTES, WINDOW_STEPS, millis, small};
-use crate::commit::GIVE_UP_AFTER;
 use crate::id::NamespaceId;
 use crate::time::Wall;
 use crate::wire::Ttl;
-use crate::wire::commit::{PrimaryPart, RequestId, RequestNumbers, Role};
+use crate::wire::commit::{PrimaryPart, RECORD_KEPT_FOR, RequestId, RequestNumbers, Role};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -91,15 +90,19 @@ fn window(parts: &[Part]) -> usize {
     sent_before.take(WINDOW_STEPS).take_while(|bytes| *bytes < WINDOW_BYTES).count()
 }
 
-/// Ends the secondary parts of a committed transaction, and waits until W nodes have stored them.
-async fn finish_and_wait<H: Host>(host: &H, secondaries: &[Part], id: RequestId) -> Result<(), Abort<H::Error>> {
+/// Ends the secondary parts of a committed transaction, and waits until W nodes have stored them. Returns `false` if
+/// an intent may be left: no read needs to meet that of a lowered quorum.
+async fn finish_and_wait<H: Host>(host: &H, secondaries: &[Part], id: RequestId) -> Result<bool, Abort<H::Error>> {
+    let mut has_ended = true;
     for parts in secondaries.chunk_by(|one, next| one.rank() == next.rank()).rev() {
         let results = host.send(parts.iter().map(|part| finish(part, id, true, host.millis())).collect()).await;
         // An owner without the intent no longer knows the keys of the part.
         let unsure = parts.iter().zip(results).filter(|(_, result)| !result.as_ref().is_ok_and(|it| !it.is_conflict));
-        persist(host, unsure.flat_map(|(part, _)| part.written_keys())).await.map_err(Abort::Unknown)?;
+        let unsure = Vec::from_iter(unsure.map(|(part, _)| part));
+        has_ended &= unsure.iter().all(|part| part.lowered == 0);
+        persist(host, unsure.into_iter().flat_map(Part::written_keys)).await.map_err(Abort::Unknown)?;
     }
-    Ok(())
+    Ok(has_ended)
 }
 
 impl Transaction {
@@ -181,7 +184,7 @@ impl Transaction {
         let (primary, secondaries) = parts.split_last().expect("an attempt has a part");
         let (numbers, now) = (host.request_numbers(), host.millis());
         // The record of an unfinished attempt stays as long as the intents of its secondary parts.
-        let id = numbers.borrow_mut().begin((now, host.wall()), terms.deadline.max(now) + millis(GIVE_UP_AFTER));
+        let id = numbers.borrow_mut().begin((now, host.wall()), terms.deadline.max(now) + millis(RECORD_KEPT_FOR / 2));
         let prepare = |this: &Self, part: &Part, role| {
             let (is_whole, lowered, fences) = (secondaries.is_empty(), part.lowered, &part.fences[..]);
             let request =
@@ -223,8 +226,9 @@ impl Transaction {
                     if secondaries.is_empty() {
                         numbers.borrow_mut().end(id);
                     } else if self.is_durable() || parts.iter().any(|part| part.lowered > 0) {
-                        Box::pin(finish_and_wait(host, secondaries, id)).await?;
-                        numbers.borrow_mut().end(id);
+                        if Box::pin(finish_and_wait(host, secondaries, id)).await? {
+                            numbers.borrow_mut().end(id);
+                        }
                     } else {
                         let finishing = Rc::new(Finishing { numbers, id, missing: secondaries.len().into() });
                         host.finish(

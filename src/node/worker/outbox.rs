@@ -314,7 +314,7 @@ impl Outbox {
         self.coalescer.caller = name.and_then(|name| self.links.get(name)?.pace.node_tag);
     }
 
-    /// Passes a message to a shard of this node, as a secondary part does to ask for its outcome. A full mailbox drops it.
+    /// Passes a message to a shard of this node, as an overdue secondary part does. A full mailbox drops it.
     #[cold]
     fn send_to_own_shard(&mut self, shard: u16, encode: impl FnOnce(&mut BytesMut)) {
         let (from, mut frame) = (PeerShard { node: self.shared.node(), shard: self.shard }, BytesMut::new());

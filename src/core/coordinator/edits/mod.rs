@@ -227,7 +227,7 @@ impl Coordinator {
             let Some(first) = turn.edits.front() else { return drop(self.end_turn(cx, hash)) };
             let subject = &first.task.subject;
             let standing = self.standing(cx, subject);
-            if standing == Standing::Unable || cx.locks.contains(hash) && !subject.options.is_retry() {
+            if standing == Standing::Unable {
                 return self.leave_turn(cx, hash, None, out);
             }
             if cx.intents.covering(hash).is_some() {
@@ -348,7 +348,7 @@ impl Coordinator {
                 None => self.refuse_edits(cx, (hash, usize::MAX), &is_being_joined(), out),
             };
         }
-        if cx.locks.contains(hash) && !subject.options.is_retry() || cx.intents.covering(hash).is_some() {
+        if cx.intents.covering(hash).is_some() {
             return;
         }
         self.edits.turn(hash).is_stale = false;

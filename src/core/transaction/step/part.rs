@@ -111,7 +111,6 @@ pub struct PartKey<'a> {
 
 /// Why a step has not got `Ok`. It has left no intent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "it lives only until it is encoded or matched")]
 pub enum PartRefusal<'a> {
     /// A key has changed, or has another intent. The state has only the node's times and rules.
     Conflict(KeyState<'a>),

@@ -3,7 +3,7 @@
 use super::edit::edits_of;
 use super::{Header, Large, Setting};
 use crate::time::Wall;
-use crate::value::crdt::Reader;
+use crate::value::crdt::{Head, Reader};
 use crate::value::delta::Start;
 use crate::value::mutation::{Base, Mutation, MutationOp};
 use crate::value::register::Entry;
@@ -30,7 +30,8 @@ impl Staged {
         let MutationOp::Delta(delta) = &mutation.change else { return None };
         let large = setting.begin(held, mutation, base, at).ok()?;
         let (head, run) = large.next_head(Some(delta), base.continued_run(), at);
-        let header = Header { head, ..large.header() }.encode()?;
+        let base = large.header();
+        let header = Header { head: Head { elements: base.head.elements, ..head }, ..base }.encode()?;
         Some([&run.hlc.0.to_be_bytes(), &run.actor.0.to_be_bytes(), &header[..]].concat())
     }
 
@@ -46,7 +47,7 @@ impl Staged {
         let (mut rest, base) = (Reader(first_header), entry.filter(|_| delta.start == Start::Continue));
         let (run, Header { head, .. }) = (rest.version()?, Header::decode(rest.0)?);
         let mut large = setting.begin(held, mutation, &Base::new(base, Wall(0)), at).ok()?;
-        (large.head.elements == head.elements && head.kind == mutation.kind).then_some(())?;
+        (large.header().head.elements == head.elements && head.kind == mutation.kind).then_some(())?;
         large.head = head;
         Some(Self { large, at, run })
     }

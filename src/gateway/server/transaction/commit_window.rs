@@ -1,7 +1,7 @@
 //! Admits the transactions of one thread by the bytes of their arguments.
 //!
-//! Steps cannot wait for the links between nodes, because their intents block keys. So a burst waits here, before it reads
-//! a key. The window has the size that recent transactions have carried in `DELAY`.
+//! Steps cannot wait for the links between nodes, because their intents block keys. So a burst waits here, before it
+//! reads a key. The window has the size that recent transactions have carried in `DELAY`.
 //!
 //! Invariants:
 //! - An empty window takes a transaction of any size.
