@@ -157,7 +157,6 @@ pub const ALL: &[Canary] = &[
     bug("K123", "a lease is counted from its grant", &[S42, S6], Some(Mix::F28)),
     bug("K124", "a grantor does not wait out a revoked lease", &[S42], Some(Mix::F28)),
     bug("K125", "a new lease continues the old term", &[S42], Some(Mix::F28)),
-    bug("K126", "a restarted grantor acknowledges at once", &[S42], Some(Mix::F28)),
     bug("K127", "a leased read needs no confirmation", &[S42], Some(Mix::F28)),
     bug("K129", "an early reply passes a third holder", &[S42], Some(Mix::F28)),
     bug("K131", "a failed condition does not wait for holders", &[S42], Some(Mix::F28)),

@@ -10,7 +10,7 @@ use meshwork_core::transaction::step::Revision;
 use meshwork_core::wire::ReadPurpose;
 use std::hash::BuildHasher;
 
-/// A command on more keys treats each separately. As a transaction it would take 4 MiB, and lock them for seconds.
+/// A command on more keys treats each separately. As a transaction it would take 4 MiB, and block them for a second.
 pub(crate) const ATOMIC_KEYS_MAX: usize = 4_096;
 /// After so many reads that met a change, the command runs as a transaction, which can lock its keys.
 const READS_MAX: usize = 3;
