@@ -44,8 +44,6 @@ const RECOVERED: Time = 90_000 * MS;
 const REPAIRED: Time = 40_000 * MS;
 /// A node drops an intent that it cannot end for five minutes. A fault in the last of them may be the cause.
 const INTENT_ENDS: [Time; 2] = [240_000 * MS, 301_000 * MS];
-/// In a sloppy namespace, an intent whose outcome no node can tell stops blocking after this time.
-const STALLED: Time = 1_800 * MS;
 /// Operations begin in bursts of this many, so that they meet.
 const BURST: u32 = 8;
 
@@ -334,7 +332,6 @@ impl Cluster<'_> {
     /// quorums"; guarantees: "lost copies").
     fn suspend_guarantees(&mut self, kind: AimedKind, process: u32) {
         let view = &self.processes[process as usize].view;
-        let may_stall = self.plan.config.transactions.fault.is_some_and(|fault| fault.for_ms * MS >= STALLED);
         for (key, (namespace, name)) in self.transactions.keys.iter().enumerate() {
             let space = self.space_of(key);
             let partition = self.hasher.hash(*namespace, name).partition(self.plan.config.partitions);
@@ -344,7 +341,7 @@ impl Cluster<'_> {
             // With W = 1, the crashed node may have had the only copy of an acknowledged write.
             let is_kept = !(kind == AimedKind::Crash && is_owner && w == 1);
             // The secondary parts stop blocking while the sole owner of their primary part is away.
-            let has_quorums = r + w > n && 2 * r > n && !(n == 1 && (is_owner || may_stall && !space.strict));
+            let has_quorums = r + w > n && 2 * r > n && !(is_owner && n == 1);
             let rules = &mut self.transactions.round.keys[key];
             (rules.is_kept, rules.is_isolated) = (is_kept, is_kept && has_quorums && kind != AimedKind::Isolate);
         }
