@@ -134,8 +134,8 @@ impl Transaction {
         all
     }
 
-    /// The milliseconds by which this attempt may outlast a small one. Locks and intents get that much more time. A
-    /// sender that has been slow gets twice what it took, so each repeat is likelier to end in time.
+    /// The extra milliseconds that the locks and intents of this attempt get. It is an estimate from its size, or twice
+    /// the duration of the last attempt if that is more.
     fn work_ms(&self, Survey { used, changes: (count, bytes), .. }: &Survey, now: u64) -> u64 {
         let of_size = (used / KEYS_PER_MS + count / CHANGES_PER_MS) as u64 + TRANSFERS * millis(transfer_time(*bytes));
         let measured = self.restarted_at.map_or(0, |restarted| now.saturating_sub(restarted)) + self.voting_ms;

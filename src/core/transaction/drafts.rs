@@ -68,7 +68,7 @@ pub(super) struct HeldLock {
     pub(super) grant: Grant,
     /// The locked state; `None` if the lock was taken only to overwrite the key.
     pub(super) revision: Option<Revision>,
-    /// Half of its lease is over at this time on the host's clock.
+    /// When to renew the lock, on the host's clock: after half of its lease.
     pub(super) renew_at: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Effects: what a transaction writes to one key. The proposer makes an entry of each.
+//! An effect is the write of a transaction to one key. The proposer makes an entry of each.
 
 use super::step::{Writer, optional};
 use crate::time::Wall;

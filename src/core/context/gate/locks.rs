@@ -102,7 +102,7 @@ impl Locks {
         self.locks.get_mut(hash).into_iter().for_each(|lock| lock.is_awaited = true);
     }
 
-    /// Makes `next_ended` report a key whose intent has ended.
+    /// Queues a key for `next_ended`, because its intent has ended.
     pub(super) fn report_now(&mut self, hash: KeyHash) {
         self.ended.push_back(hash);
     }

@@ -73,7 +73,7 @@ pub struct Chunk<'a> {
     pub lease_ms: u32,
     /// In the first chunk: the header with which the snapshot begins.
     pub header: &'a [u8],
-    /// An encoded `Mutation` whose operation is a `Delta`.
+    /// The changes, encoded as a `Mutation` with `MutationOp::Delta`.
     pub delta: &'a [u8],
 }
 

@@ -114,7 +114,7 @@ fn a_killed_node_leaves_no_half_transfer_and_knows_the_scripts_after_its_restart
         clients.into_iter().map(|client| client.join().expect("the client makes progress")).collect()
     });
     let mut survivor = Client::connect(ports[0]);
-    wait_for(LIMIT, "the batch logs to be replayed", || verify(&mut survivor, &replies));
+    wait_for(LIMIT, "the open parts to end", || verify(&mut survivor, &replies));
 
     mesh.see_down(VICTIM);
     mesh.revive(VICTIM);

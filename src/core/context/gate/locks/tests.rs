@@ -1,4 +1,4 @@
-//! The lock table on its own: who gives way, leases, reported ends and memory.
+//! Unit tests of the lock table: priority, leases, waking of waiters, and memory.
 
 use super::{LOCK_BYTES, Locks};
 use crate::id::KeyHash;
